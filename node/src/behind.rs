@@ -77,10 +77,9 @@ impl Watch {
 /// Whether the others are far ahead (`far` blocks), or whoever leads has not got the next block any more.
 fn is_lost<O: Outside>(store: &Store, suppliers: &mut Suppliers<O>, far: u64, tried: bool) -> bool {
     let tip = store.tip().height;
-    let newest = suppliers.newest();
-    if newest <= tip {
+    let Some(newest) = suppliers.newest().filter(|newest| *newest > tip) else {
         return false;
-    }
+    };
     let is_far = !tried && newest.since(tip) >= far;
     let enough = tip.plus(if is_far { far.clamp(1, FAR_ENOUGH) } else { 1 });
     let shown = suppliers.shown(store, enough).unwrap_or_else(|error| {

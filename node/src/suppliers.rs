@@ -79,11 +79,11 @@ impl<O: Outside> Suppliers<O> {
         &self.outside
     }
 
-    /// The last height that any of them says it has executed, as far as they answer.
+    /// The last height that any of them says it has executed; none where nobody answers.
     #[must_use]
-    pub fn newest(&self) -> Height {
+    pub fn newest(&self) -> Option<Height> {
         let told = self.statuses().into_iter().map(|(_, status)| status.executed.height);
-        told.max().unwrap_or_default()
+        told.max()
     }
 
     fn statuses(&self) -> Vec<(Slot, Box<NodeStatus>)> {

@@ -37,6 +37,8 @@ mod tests;
 
 /// Folder of what has arrived, in the node's directory.
 pub(super) const ARRIVAL_DIR: &str = "arrival";
+/// Where nobody says for so long how far the chain is, the node begins as it is.
+const SILENCE: Duration = Duration::from_secs(10);
 /// Where nothing comes for so long, the node begins without.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// And for so long where somebody says that it is taking an image.
@@ -87,7 +89,6 @@ pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Res
     );
     let (done, ended) = oneshot::channel();
     let begun = thread::Builder::new().name("arrival".to_owned()).spawn(move || {
-        scrub::be_least_urgent();
         let brought = match Suppliers::new(&membership, slot, &key) {
             Ok(suppliers) => job.run(store, suppliers),
             Err(_) => Ok(Some(store)),
@@ -207,7 +208,11 @@ impl Job {
     /// Gives the store as it was, or none where another one has taken its place.
     fn run<O: Outside>(self, own: Store, mut suppliers: Suppliers<O>) -> Result<Option<Store>, ArrivalError> {
         let executed = own.view()?.height();
-        let newest = suppliers.newest();
+        let Some(newest) = newest(&suppliers) else {
+            tracing::warn!("no node says how far the chain is: this one begins as it is");
+            let _none_there = std::fs::remove_dir_all(&self.dir);
+            return Ok(Some(own));
+        };
         let far = newest.since(executed) >= self.behind;
         if !far && (newest <= executed || !suppliers.is_pruned(executed.next())) {
             let _none_there = std::fs::remove_dir_all(&self.dir);
@@ -218,6 +223,8 @@ impl Job {
             return Ok(Some(own));
         }
         tracing::info!(%executed, %newest, "the node is far behind: it takes a snapshot of the state");
+        // Not before: the thread of the connections would inherit it, and miss its deadlines on a busy machine.
+        scrub::be_least_urgent();
         let arrival = Arrival::open(&self.dir, &own, &self.settings)?;
         let Some(arrival) = self.fetch(arrival, &own, &mut suppliers)? else {
             return Ok(Some(own));
@@ -356,6 +363,19 @@ impl Job {
             *told = now;
             tracing::info!(step = step.name(), done, total, "the node is being brought up");
         }
+    }
+}
+
+/// How far the others say that the chain is. Silence does not mean that nobody is ahead, so they are asked again.
+fn newest<O: Outside>(suppliers: &Suppliers<O>) -> Option<Height> {
+    let outside = suppliers.outside();
+    let begun = outside.now();
+    loop {
+        let newest = suppliers.newest();
+        if newest.is_some() || outside.now().saturating_duration_since(begun) >= SILENCE {
+            return newest;
+        }
+        outside.rest(PAUSE);
     }
 }
 

@@ -29,14 +29,11 @@ struct Joined {
     rest: u64,
 }
 
-/// Brings a new node up, which has so many bytes free.
-fn join_with(chain: &Chain, disk: u64, peers: Vec<Manner<'_>>) -> Joined {
-    let dir = tempfile::tempdir().unwrap();
-    let place = dir.path().join(ARRIVAL_DIR);
-    let own = chain.begun(&dir.path().join(DATA_DIR), Height::ZERO);
-    let job = Job {
-        dir: place.clone(),
-        data: dir.path().join(DATA_DIR),
+/// That of a node in `dir`.
+fn job(dir: &Path) -> Job {
+    Job {
+        dir: dir.join(ARRIVAL_DIR),
+        data: dir.join(DATA_DIR),
         settings: small(),
         threads: 1,
         behind: 50,
@@ -47,12 +44,19 @@ fn join_with(chain: &Chain, disk: u64, peers: Vec<Manner<'_>>) -> Joined {
         )),
         stop: Arc::default(),
         floor: MIB,
-    };
+    }
+}
+
+/// Brings a new node up, which has so many bytes free.
+fn join_with(chain: &Chain, disk: u64, peers: Vec<Manner<'_>>) -> Joined {
+    let dir = tempfile::tempdir().unwrap();
+    let place = dir.path().join(ARRIVAL_DIR);
+    let own = chain.begun(&dir.path().join(DATA_DIR), Height::ZERO);
     let mut world = World::new(&chain.store, &place, peers);
     world.disk = disk;
     let mut suppliers = world.suppliers();
     let arrival = Arrival::open(&place, &own, &small()).unwrap();
-    let arrival = job.fetch(arrival, &own, &mut suppliers).unwrap();
+    let arrival = job(dir.path()).fetch(arrival, &own, &mut suppliers).unwrap();
     if let Some(arrival) = &arrival {
         assert_eq!(arrival.tip(), chain.store.tip());
     }
@@ -67,6 +71,22 @@ fn join_with(chain: &Chain, disk: u64, peers: Vec<Manner<'_>>) -> Joined {
 
 fn join(peers: Vec<Manner<'_>>) -> Joined {
     join_with(&Chain::new(), u64::MAX, peers)
+}
+
+#[test]
+fn a_node_that_hears_nobody_at_first_asks_again_and_not_for_ever() {
+    let chain = Chain::new();
+    for (silent_for, is_brought_up) in [(5 * SECOND, true), (Duration::MAX, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let own = chain.begun(&dir.path().join(DATA_DIR), Height::ZERO);
+        std::fs::write(own.dir().join(INCARNATION_FILE), own.incarnation().to_string()).unwrap();
+        let job = job(dir.path());
+        let mut world = World::new(&chain.store, &job.dir, vec![honest(), honest()]);
+        world.silent_for = silent_for;
+        let kept = job.run(own, world.suppliers()).unwrap();
+        assert_eq!(kept.is_none(), is_brought_up, "silent for {silent_for:?}");
+        assert!(world.took() < 15 * SECOND, "{:?}", world.took());
+    }
 }
 
 #[test]

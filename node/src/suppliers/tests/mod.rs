@@ -33,6 +33,8 @@ pub(crate) struct World<'w> {
     peers: Vec<Manner<'w>>,
     /// Those who say that they lead.
     pub(crate) leaders: Vec<Slot>,
+    /// Nobody is reached before so much time has passed.
+    pub(crate) silent_for: Duration,
     /// Where things arrive.
     place: PathBuf,
     begun: Instant,
@@ -50,6 +52,7 @@ impl<'w> World<'w> {
             peers,
             place: place.to_owned(),
             leaders: Vec::new(),
+            silent_for: Duration::ZERO,
             begun: Instant::now(),
             passed: Cell::new(Duration::ZERO),
             disk: u64::MAX,
@@ -102,7 +105,11 @@ impl<'w> World<'w> {
 }
 
 impl Outside for &World<'_> {
-    fn ask(&self, nodes: &[Slot], call: &Call, _: Duration) -> Vec<Option<Answer>> {
+    fn ask(&self, nodes: &[Slot], call: &Call, within: Duration) -> Vec<Option<Answer>> {
+        if self.took() < self.silent_for {
+            self.rest(within);
+            return vec![None; nodes.len()];
+        }
         nodes.iter().map(|slot| self.answer(*slot, call)).collect()
     }
 
