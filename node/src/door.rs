@@ -8,10 +8,10 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use crossbeam_channel::{Receiver, Sender};
 use quipu_consensus::input::SessionId;
 use quipu_crypto::id::{Slot, TransactionId};
 use quipu_crypto::key::PublicKey;
@@ -120,7 +120,7 @@ pub struct Door {
     /// A lane is for a member, so there are only so many.
     members: Members,
     queue: Arc<Mutex<Queue>>,
-    bell: Sender<()>,
+    bell: SyncSender<()>,
 }
 
 /// Tells how much waits at the door, and keeps nobody inside.
@@ -152,7 +152,7 @@ impl Door {
             liars: BTreeSet::new(),
             served: true,
         }));
-        let (bell, heard) = crossbeam_channel::bounded(1);
+        let (bell, heard) = mpsc::sync_channel(1);
         let inside = Inside {
             queue: Arc::clone(&queue),
             bell: heard,

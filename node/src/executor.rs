@@ -4,9 +4,10 @@
 //! Invariants: only blocks that the replica handed over are executed: committed, and durable on this node. A block that
 //! is damaged is told of and waited for, never skipped; a peer gets the blocks below it.
 
+use std::sync::mpsc::Receiver;
 use std::time::Instant;
 
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::Sender;
 use quipu_consensus::input::FetchId;
 use quipu_crypto::id::{BlockId, Height};
 use quipu_ledger::block::Block;

@@ -89,7 +89,7 @@ pub const SUSPICION_QUEUE: usize = 64;
 /// Events that wait for the replica.
 pub const EVENT_QUEUE: usize = 4_096;
 /// Most events that the loop takes before it lets things flow.
-pub const EVENTS_AT_ONCE: u64 = 1_024;
+pub const EVENTS_AT_ONCE: usize = 1_024;
 /// Checked blocks that the inspector remembers.
 pub const REMEMBERED_BLOCKS: usize = 2_048;
 /// Verified transactions that a node remembers, in each of two generations.

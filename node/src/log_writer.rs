@@ -7,9 +7,10 @@
 use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::Sender;
 use quipu_consensus::input::PersistSeq;
 use quipu_consensus::message::Promise;
 use quipu_consensus::output::LogOperation;
@@ -234,7 +235,7 @@ mod tests {
             damages: Damages::new(store.clone(), events.clone()),
             stages: Arc::default(),
         };
-        let (tasks, queue) = crossbeam_channel::unbounded();
+        let (tasks, queue) = std::sync::mpsc::channel();
         let heights = || (1..=9).map(Height);
         for height in heights() {
             let certificate = chain.store.certificate(height).unwrap().unwrap();

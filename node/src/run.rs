@@ -4,23 +4,26 @@
 //! Invariant: what waits behind the `gate` for a write leaves as soon as that write is reported durable, before the
 //! replica hears of it. Leaves every decision to `replica`.
 
+mod inbox;
 mod show;
 mod testify;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, Select, Sender, TryRecvError};
+use crossbeam_channel::Sender;
 use quipu_consensus::engine::Role;
-use quipu_consensus::input::{PersistSeq, SessionId, Tick};
+use quipu_consensus::input::{PersistSeq, SessionId};
 use quipu_consensus::output::{Class, LogOperation};
 use quipu_crypto::id::{Slot, Term, TransactionId};
-use quipu_ledger::membership::{Membership, SignedRequest};
+use quipu_ledger::membership::Membership;
 use quipu_ledger::store::Store;
 use tokio::sync::oneshot;
 
+use self::inbox::Mail;
+pub use self::inbox::{Inbox, RunEvent};
 use crate::admit::{self, Admitted};
 use crate::chain_block::ChainBlock;
 use crate::client_protocol::{Answer, Rejection, Unavailable};
@@ -30,63 +33,26 @@ use crate::door::Bringer;
 use crate::executor::{Execution, Fetch};
 use crate::gate::Gate;
 use crate::inspect::{ChainNews, Known};
-use crate::limits::{ADMIT_AGAIN_MS, EVENTS_AT_ONCE, SUBMIT_WAIT, TICK_MS};
+use crate::limits::{ADMIT_AGAIN_MS, SUBMIT_WAIT, TICK_MS};
 use crate::log_writer::{Task, Write};
 use crate::members::{Place, Roll, Standing};
 use crate::network::Peers;
 use crate::passage::Passage;
-use crate::replica::{Action, Event, ExecutedBlock, Moment, Origin, Replica, Ticket};
+use crate::replica::{Action, Event, Moment, Origin, Replica, Ticket};
 use crate::reply::Reply;
 use crate::stages::Stages;
 use crate::status::SharedStatus;
 use crate::witness::Suspicion;
 use crate::youngest::Youngest;
 
-/// Something for the loop.
-#[derive(Debug)]
-pub enum RunEvent {
-    /// For the replica as it is.
-    Replica(Event),
-    /// A block was executed.
-    Executed {
-        /// What came of it.
-        block: ExecutedBlock,
-        /// When.
-        since: Instant,
-    },
-    /// A client's read; answered with whether it is confirmed.
-    Read(oneshot::Sender<bool>),
-    /// A request for a change of membership.
-    Change {
-        /// What is asked for.
-        request: Box<SignedRequest>,
-        /// The way back.
-        reply: Reply,
-    },
-    /// A peer may have lied.
-    Suspicion(Suspicion),
-    /// Something broke that the node cannot go on without.
-    Broken(String),
-    /// Hand over, then end like this.
-    Stop(Ended),
-}
-
-/// What comes to the loop.
-pub struct Inbox {
-    /// From the peers, the disk, the executor and the readers. Leadership hangs on it, so it goes first.
-    pub events: Receiver<RunEvent>,
-    /// From admission; taken one batch a turn, and while the replica has few only.
-    pub admitted: Receiver<Admitted>,
-}
-
 /// Where the loop sends what is to be done.
 pub struct Hands {
     /// To the log writer.
-    pub log: Sender<Task>,
+    pub log: mpsc::Sender<Task>,
     /// To the executor.
-    pub executor: Sender<Execution>,
+    pub executor: mpsc::Sender<Execution>,
     /// To the reader of old blocks.
-    pub fetcher: Sender<Fetch>,
+    pub fetcher: mpsc::Sender<Fetch>,
     /// To the inspector: where the chain here stands.
     pub inspector: Youngest<ChainNews>,
     /// To the peers.
@@ -184,21 +150,13 @@ impl Runner {
     pub fn run(mut self, inbox: &Inbox) -> Result<Ended, String> {
         let mut ticked = self.ticks.now();
         loop {
-            self.wait(inbox, ticked);
+            let mail = inbox.wait(self.ticks.until(ticked, TICK_MS), self.takes_transactions());
+            let Mail { events, admitted } = mail.ok_or("every other part of the node is gone")?;
             self.turn = Instant::now();
             let mut actions = Vec::new();
-            let mut taken = 0_u64;
-            while taken < EVENTS_AT_ONCE {
-                match inbox.events.try_recv() {
-                    Ok(event) => self.take(event, &mut actions),
-                    Err(TryRecvError::Empty) => break,
-                    Err(TryRecvError::Disconnected) => return Err("every other part of the node is gone".to_owned()),
-                }
-                taken = taken.saturating_add(1);
-            }
-            if self.takes_transactions()
-                && let Ok(admitted) = inbox.admitted.try_recv()
-            {
+            let mut taken = u64::try_from(events.len()).unwrap_or(u64::MAX);
+            events.into_iter().for_each(|event| self.take(event, &mut actions));
+            if let Some(admitted) = admitted {
                 self.took = self.turn;
                 taken = taken.saturating_add(self.submit(admitted, &mut actions));
             }
@@ -228,16 +186,6 @@ impl Runner {
                 return reason;
             }
         }
-    }
-
-    /// Until something comes that may be taken, or a tick is due.
-    fn wait(&self, inbox: &Inbox, ticked: Tick) {
-        let mut either = Select::new();
-        either.recv(&inbox.events);
-        if self.takes_transactions() {
-            either.recv(&inbox.admitted);
-        }
-        let _time_is_up = either.ready_timeout(self.ticks.until(ticked, TICK_MS));
     }
 
     /// While the replica has room; now and then where it gets no further, so that whoever waits hears how it stands.

@@ -352,12 +352,12 @@ impl Shared {
             damages,
             stages,
         } = self;
-        let (log, log_queue) = crossbeam_channel::unbounded();
-        let (executions, execution_queue) = crossbeam_channel::unbounded();
+        let (log, log_queue) = std::sync::mpsc::channel();
+        let (executions, execution_queue) = std::sync::mpsc::channel();
         let (suspicions, suspicion_queue) = crossbeam_channel::bounded(SUSPICION_QUEUE);
         let (files, accused) = (Files::open(store.clone()), Arc::clone(&status));
         spawn("evidence", move || files.run(&suspicion_queue, &accused));
-        let (fetcher, fetch_queue) = crossbeam_channel::unbounded();
+        let (fetcher, fetch_queue) = std::sync::mpsc::channel();
         let writer = LogWriter {
             store: store.clone(),
             watermark,
