@@ -15,7 +15,7 @@ use clap::{Args, Parser, Subcommand};
 use quipu_node::config::{NEXT_PUBLIC_FILE, PUBLIC_FILE};
 use quipu_node::logs::LogFilter;
 use quipu_node::run::Ended;
-use quipu_node::{init, start};
+use quipu_node::{init, network, start};
 
 use self::documents::{Completions, Man};
 use self::recover::Recover;
@@ -195,11 +195,7 @@ fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> an
     if let Err(error) = rlimit::increase_nofile_limit(OPEN_FILES) {
         tracing::warn!(%error, "the limit of open files could not be raised");
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .context("the runtime could not be started")?;
+    let runtime = network::runtime().context("the runtime could not be started")?;
     let ended = runtime.block_on(async {
         let stop = stop_signal()?;
         start::run(prepared, logs, stop).await.map_err(anyhow::Error::from)

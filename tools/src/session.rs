@@ -192,11 +192,7 @@ pub(crate) fn endpoints(membership: &Membership) -> Vec<Endpoint> {
 
 /// What waits for the network while others work.
 pub(crate) fn runtime() -> Result<Runtime, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build();
-    runtime.map_err(|error| Failure::general("system", format!("cannot start threads: {error}")))
+    quipu_node::network::runtime().map_err(|error| Failure::general("system", format!("cannot start threads: {error}")))
 }
 
 /// Runs what waits for the network.

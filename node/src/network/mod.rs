@@ -13,6 +13,7 @@ pub(crate) mod frame;
 pub(crate) mod identity;
 mod peers;
 mod queue;
+mod runtime;
 mod service;
 mod session;
 mod shared;
@@ -44,6 +45,7 @@ use crate::reply::Reply;
 
 pub use self::frame::{FrameError, decode_frame, encode_frame};
 pub use self::peers::{Peers, SessionLoad};
+pub use self::runtime::runtime;
 
 /// How long the last packets of a closing node may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
