@@ -4,6 +4,7 @@
 
 mod compare;
 mod machine;
+mod turns;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -33,6 +34,10 @@ pub(crate) struct Options {
     /// Only the runs whose name holds this.
     #[arg(long, value_name = "PART", default_value = "")]
     name: String,
+    /// Instead of the set: a single client's puts, in short turns with those of the programs in this folder. Shows
+    /// differences of a few percent even on a noisy machine.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["save", "compare", "name"])]
+    against: Option<PathBuf>,
 }
 
 /// One run of the set.
@@ -107,6 +112,10 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
     let programs = demo::programs(root, options.programs.as_deref())?;
     let quipu = programs.join("quipu");
     let keeper = Keeper::new("bench", &quipu)?;
+    if let Some(other) = &options.against {
+        let compared = turns::run(&other.join("quipu"), &quipu, keeper.folder());
+        return compared.and(keeper.end(false));
+    }
     let begun = Instant::now();
     let measured = measure(&quipu, keeper.folder(), &options.name);
     let ended = keeper.end(false);
@@ -184,16 +193,21 @@ fn line(report: &Value) -> String {
     )
 }
 
-/// Runs `quipu` and answers with what it says in JSON.
-pub(crate) fn ask(quipu: &Path, network: &Path, words: &[&str], last: Option<&Path>) -> anyhow::Result<Value> {
+/// `quipu` for that network, speaking JSON.
+fn program(quipu: &Path, network: &Path) -> Command {
     let mut command = Command::new(quipu);
     command
         .args(["--output", "json"])
-        .args(words)
-        .args(last)
         .env("QUIPU_NETWORK", network)
         .env_remove("QUIPU_KEY")
         .stdin(Stdio::null());
+    command
+}
+
+/// Runs `quipu` and answers with what it says in JSON.
+pub(crate) fn ask(quipu: &Path, network: &Path, words: &[&str], last: Option<&Path>) -> anyhow::Result<Value> {
+    let mut command = program(quipu, network);
+    command.args(words).args(last);
     // Not through a pipe: a node that was started keeps standard error open.
     let (out, err) = (tempfile::NamedTempFile::new()?, tempfile::NamedTempFile::new()?);
     command.stdout(out.reopen()?).stderr(err.reopen()?);
@@ -252,6 +266,7 @@ echo '{}'
             programs: Some(folder.path().to_owned()),
             save: None,
             compare: None,
+            against: None,
             name: "3 nodes, put".to_owned(),
         };
         let error = run(folder.path(), &options).unwrap_err();

@@ -6,7 +6,7 @@ use anyhow::Context;
 use serde_json::{Value, json};
 
 /// Where a figure stands in the report of a run.
-enum Place {
+pub(super) enum Place {
     /// At this pointer.
     Here(&'static str),
     /// In each process, under this name: they are added up, for it matters little which of them led.
@@ -31,7 +31,7 @@ const FIGURES: [(&str, Place, bool); 5] = [
 ];
 
 impl Place {
-    fn read(&self, report: &Value) -> Option<f64> {
+    pub(super) fn read(&self, report: &Value) -> Option<f64> {
         match self {
             Place::Here(pointer) => report.pointer(pointer)?.as_f64(),
             Place::InAll(name) => {
