@@ -13,7 +13,7 @@ use quipu_ledger::execute;
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::result::Reason;
-use quipu_ledger::store::{ReadView, Store, StoreError};
+use quipu_ledger::store::{Store, StoreError};
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
 
 use crate::client_protocol::{Answer, Receipt, Rejection, Unavailable};
@@ -73,19 +73,7 @@ impl Admitter {
 
     /// Checks a batch; `false` once nobody takes what is admitted.
     fn admit(&self, batch: Vec<Admission>, inside: &Inside) -> bool {
-        let mut waiting = Vec::with_capacity(batch.len());
-        let mut transactions = Vec::with_capacity(batch.len());
-        let view = self.store.view().map_err(|error| unreadable(&error));
-        let membership = self.members.now();
-        for Admission { bytes, bringer, .. } in batch {
-            match self.check(bytes, &view, &membership) {
-                Ok(transaction) => {
-                    waiting.push(bringer);
-                    transactions.push(transaction);
-                }
-                Err(refusal) => bringer.reply(*refusal),
-            }
-        }
+        let (transactions, waiting) = self.check_all(batch);
         let verdicts = self.verified.verify_all(transactions);
         let mut transactions = Vec::with_capacity(verdicts.len());
         for (verdict, bringer) in verdicts.into_iter().zip(waiting) {
@@ -103,21 +91,33 @@ impl Admitter {
         transactions.is_empty() || self.admitted.send(Admitted { transactions, since }).is_ok()
     }
 
-    /// All checks but the signature. What the view does not show yet, the replica finds or execution.
-    fn check(
-        &self,
-        bytes: Vec<u8>,
-        view: &Result<ReadView<'_>, Unavailable>,
-        membership: &Membership,
-    ) -> Result<SignedTransaction, Box<Answer>> {
+    /// All checks but the signature: answers those that fail one, and gives the others with whoever brings them.
+    fn check_all(&self, batch: Vec<Admission>) -> (Vec<SignedTransaction>, Vec<Bringer>) {
         let rules = Rules {
             network: self.store.network(),
-            membership,
+            membership: &self.members.now(),
             now: clock::wall().max(self.status.executed_time()),
         };
-        let checked = rules.check(bytes, |id| {
-            let view = view.as_ref().map_err(Clone::clone)?;
-            find_in(&self.store, view, id).map_err(|error| unreadable(&error))
+        let read = |Admission { bytes, bringer, .. }| unless_refused(rules.read(bytes), bringer);
+        let read: Vec<_> = batch.into_iter().filter_map(read).collect();
+        let ids: Vec<TransactionId> = read.iter().map(|(transaction, _)| transaction.id()).collect();
+        // Where that fails, each is looked for by itself: only those hear of the damage whom it concerns.
+        let indexed = self.store.are_indexed(&ids).unwrap_or_else(|_| vec![true; ids.len()]);
+        let check =
+            |((transaction, bringer), indexed)| unless_refused(self.check(&rules, transaction, indexed), bringer);
+        read.into_iter().zip(indexed).filter_map(check).unzip()
+    }
+
+    /// What the index does not show yet, the replica finds or execution.
+    fn check(
+        &self,
+        rules: &Rules<'_>,
+        transaction: SignedTransaction,
+        indexed: bool,
+    ) -> Result<SignedTransaction, Box<Answer>> {
+        let checked = rules.check(transaction, |id| {
+            let found = if indexed { find(&self.store, id) } else { Ok(None) };
+            found.map_err(|error| unreadable(&error))
         });
         checked.map_err(|refusal| match *refusal {
             // It may have been executed before this node came: others know.
@@ -128,6 +128,20 @@ impl Admitter {
             },
             _ => refusal,
         })
+    }
+}
+
+/// Answers whoever brings a transaction that is refused.
+fn unless_refused(
+    checked: Result<SignedTransaction, Box<Answer>>,
+    bringer: Bringer,
+) -> Option<(SignedTransaction, Bringer)> {
+    match checked {
+        Ok(transaction) => Some((transaction, bringer)),
+        Err(refusal) => {
+            bringer.reply(*refusal);
+            None
+        }
     }
 }
 
@@ -143,16 +157,11 @@ pub struct Rules<'a> {
 }
 
 impl Rules<'_> {
-    /// Checks a transaction; `find` says what is recorded of one that was executed before.
+    /// Reads a transaction of this network: all that its bytes alone decide.
     ///
     /// # Errors
-    /// The answer for its client: a refusal, or the recorded result.
-    pub fn check(
-        &self,
-        bytes: Vec<u8>,
-        find: impl FnOnce(TransactionId) -> Result<Option<Receipt>, Unavailable>,
-    ) -> Result<SignedTransaction, Box<Answer>> {
-        let reject = |rejection| Box::new(Answer::Rejected(rejection));
+    /// The refusal for its client.
+    pub fn read(&self, bytes: Vec<u8>) -> Result<SignedTransaction, Box<Answer>> {
         let transaction = SignedTransaction::decode(bytes).map_err(|error| reject(refused(error)))?;
         let body = transaction.body();
         if body.network != self.network {
@@ -161,12 +170,24 @@ impl Rules<'_> {
                 here: self.network,
             }));
         }
+        Ok(transaction)
+    }
+
+    /// Checks what [`Self::read`] gave; `find` says what is recorded of one that was executed before.
+    ///
+    /// # Errors
+    /// The answer for its client: a refusal, or the recorded result.
+    pub fn check(
+        &self,
+        transaction: SignedTransaction,
+        find: impl FnOnce(TransactionId) -> Result<Option<Receipt>, Unavailable>,
+    ) -> Result<SignedTransaction, Box<Answer>> {
         match find(transaction.id()) {
             Ok(None) => {}
             Ok(Some(receipt)) => return Err(Box::new(Answer::Executed(receipt))),
             Err(unavailable) => return Err(Box::new(Answer::Unavailable(unavailable))),
         }
-        let now = self.now;
+        let (body, now) = (transaction.body(), self.now);
         if body.expires_at <= now {
             return Err(reject(Rejection::Expired {
                 expires_at: body.expires_at,
@@ -185,6 +206,10 @@ impl Rules<'_> {
     }
 }
 
+fn reject(rejection: Rejection) -> Box<Answer> {
+    Box::new(Answer::Rejected(rejection))
+}
+
 fn unreadable(error: &StoreError) -> Unavailable {
     match error {
         StoreError::NotHere { from, .. } => Unavailable::NotKnownHere { from: *from },
@@ -197,11 +222,7 @@ fn unreadable(error: &StoreError) -> Unavailable {
 /// # Errors
 /// Where the store cannot be read.
 pub fn find(store: &Store, id: TransactionId) -> Result<Option<Receipt>, StoreError> {
-    find_in(store, &store.view()?, id)
-}
-
-fn find_in(store: &Store, view: &ReadView<'_>, id: TransactionId) -> Result<Option<Receipt>, StoreError> {
-    let Some(found) = view.transaction(id)? else {
+    let Some(found) = store.view()?.transaction(id)? else {
         return Ok(None);
     };
     let block = store.block_id(found.version.height)?.unwrap_or_default();
@@ -237,5 +258,59 @@ fn not_allowed(transaction: &SignedTransaction, reason: Reason) -> Rejection {
             }
         }
         _ => Rejection::UnknownMember,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_crypto::id::Slot;
+    use quipu_ledger::block::Executed;
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::door::Door;
+    use crate::reply::Reply;
+    use crate::suppliers::tests::chain::Chain;
+    use crate::suppliers::tests::status;
+
+    #[test]
+    fn in_a_batch_of_executed_unknown_and_malformed_ones_each_gets_its_own_answer() {
+        let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+        let members = Members::fixed(Arc::new(chain.blocks[0].membership().unwrap().clone()));
+        let admitter = Admitter {
+            store: chain.begun(&dir.path().join("data"), Height(20)),
+            members: members.clone(),
+            status: Arc::new(SharedStatus::new(
+                status(Slot(1), Executed::default(), None),
+                TimeMs::ZERO,
+            )),
+            verified: Arc::default(),
+            admitted: crossbeam_channel::bounded(1).0,
+            stages: Arc::default(),
+        };
+        let (door, inside) = Door::new(members);
+        let sender = chain.blocks[2].transactions()[0].body().sender;
+        // Block 1 has no transaction; the whole chain is of long ago.
+        let answers = [1, 7, 30, 31, 1, 20, 3, 21].map(|height| {
+            let bytes = chain.blocks[height]
+                .transactions()
+                .first()
+                .map(|found| found.bytes().to_vec());
+            let (answer, answered) = oneshot::channel();
+            door.offer(
+                sender,
+                bytes.unwrap_or_default(),
+                Reply::new(|with| drop(answer.send(with))),
+            );
+            answered
+        });
+        assert!(admitter.serve(&inside));
+        let answers = answers.map(|mut answered| match answered.try_recv().unwrap() {
+            Answer::Executed(receipt) => receipt.version.height.to_string(),
+            Answer::Rejected(Rejection::Expired { .. }) => "expired".to_owned(),
+            Answer::Rejected(Rejection::Malformed(_)) => "malformed".to_owned(),
+            other => format!("{other:?}"),
+        });
+        assert_eq!(answers.join(" "), "malformed 7 expired expired malformed 20 3 expired");
     }
 }

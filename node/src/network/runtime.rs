@@ -7,7 +7,7 @@ use tokio::runtime::{Builder, Runtime};
 /// A runtime for connections: two threads, and one on a machine of one or two cores.
 ///
 /// A worker that gets a packet wakes another to look for more. Where cores are few, that one finds nothing and stands
-/// in the way: on two cores, a lone put takes 5 % longer with it.
+/// in the way: on two cores, a lone put costs some 5 % more processor time with it.
 ///
 /// # Errors
 /// Where the system gives no means to wait for sockets.

@@ -129,7 +129,8 @@ impl Host {
         let mut outcome = Vec::new();
         let (mut origins, mut transactions): (Vec<Origin>, Vec<SignedTransaction>) = (Vec::new(), Vec::new());
         for Admission { bytes, origin } in batch {
-            match rules.check(bytes, |id| Ok(self.derived.find(id))) {
+            let check = |transaction| rules.check(transaction, |id| Ok(self.derived.find(id)));
+            match rules.read(bytes).and_then(check) {
                 Ok(transaction) => {
                     origins.push(origin);
                     transactions.push(transaction);
