@@ -208,9 +208,11 @@ impl Job {
     /// Gives the store as it was, or none where another one has taken its place.
     fn run<O: Outside>(self, own: Store, mut suppliers: Suppliers<O>) -> Result<Option<Store>, ArrivalError> {
         let executed = own.view()?.height();
-        let Some(newest) = newest(&suppliers) else {
-            tracing::warn!("no node says how far the chain is: this one begins as it is");
-            let _none_there = std::fs::remove_dir_all(&self.dir);
+        let Some(newest) = self.newest(&suppliers) else {
+            if !self.stop.load(Ordering::Relaxed) {
+                tracing::warn!("no node says how far the chain is: this one begins as it is");
+                let _none_there = std::fs::remove_dir_all(&self.dir);
+            }
             return Ok(Some(own));
         };
         let far = newest.since(executed) >= self.behind;
@@ -234,6 +236,21 @@ impl Job {
         tracing::info!(%tip, "the snapshot is whole, and the state is the one that the network has certified");
         suppliers.close();
         Ok(None)
+    }
+
+    /// How far the others say that the chain is. Silence does not mean that nobody is ahead, so they are asked again.
+    fn newest<O: Outside>(&self, suppliers: &Suppliers<O>) -> Option<Height> {
+        let outside = suppliers.outside();
+        let begun = outside.now();
+        loop {
+            // Whoever is new as well knows no more than this node.
+            let newest = suppliers.newest().filter(|newest| *newest > Height::ZERO);
+            let waited = outside.now().saturating_duration_since(begun);
+            if newest.is_some() || waited >= SILENCE || self.stop.load(Ordering::Relaxed) {
+                return newest;
+            }
+            outside.rest(PAUSE);
+        }
     }
 
     /// Fetches everything and puts it together; none where nobody supplies it, or nobody waits for it any more.
@@ -363,19 +380,6 @@ impl Job {
             *told = now;
             tracing::info!(step = step.name(), done, total, "the node is being brought up");
         }
-    }
-}
-
-/// How far the others say that the chain is. Silence does not mean that nobody is ahead, so they are asked again.
-fn newest<O: Outside>(suppliers: &Suppliers<O>) -> Option<Height> {
-    let outside = suppliers.outside();
-    let begun = outside.now();
-    loop {
-        let newest = suppliers.newest();
-        if newest.is_some() || outside.now().saturating_duration_since(begun) >= SILENCE {
-            return newest;
-        }
-        outside.rest(PAUSE);
     }
 }
 

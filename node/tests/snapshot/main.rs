@@ -38,6 +38,7 @@ use tokio::task::JoinHandle;
 
 /// Transactions are forgotten after twice as long, so a chain is soon older than what a joining node must have.
 const LIFETIME_MS: u64 = 10_000;
+const EAGER_BLOCKS: u64 = 50;
 const WAIT: Duration = Duration::from_secs(10);
 
 fn runtime() -> Runtime {
@@ -47,7 +48,7 @@ fn runtime() -> Runtime {
 
 /// A node takes a snapshot where it is a few blocks behind already.
 fn eager(config: &mut ConfigFile) {
-    config.history.snapshot_blocks = 50;
+    config.history.snapshot_blocks = EAGER_BLOCKS;
 }
 
 /// Writes large values one after the other, until it is told to stop; answers with how many.
@@ -87,6 +88,14 @@ impl Load {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.unwrap()
     }
+}
+
+/// Writes until an [`eager`] newcomer is far behind, however slow the machine is.
+async fn grow(network: &Processes, client: &Client) {
+    let load = Load::begin(network);
+    let is_far = |status: &NodeStatus| status.executed.height >= Height(4 * EAGER_BLOCKS);
+    until(network, client, Slot(1), "far ahead", is_far).await;
+    load.end().await;
 }
 
 /// Has the network take a node in, as one that listens; gives its slot.
@@ -175,10 +184,13 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
     // Killed sooner and later after it has begun, so at whatever it does.
     const BEGUN: &str = "it takes a snapshot";
     for life_ms in [5, 15, 30, 50, 80, 120, 170] {
-        let begun = network.logged(3).matches(BEGUN).count();
+        let lives =
+            |network: &Processes| [BEGUN, "the node starts"].map(|words| network.logged(3).matches(words).count());
+        let before = lives(&network);
         network.launch(3);
         let launched = Instant::now();
-        while network.logged(3).matches(BEGUN).count() == begun && launched.elapsed() < Duration::from_secs(2) {
+        while lives(&network) == before {
+            assert!(launched.elapsed() < Duration::from_secs(60), "{}", network.tail(3));
             std::thread::sleep(Duration::from_millis(1));
         }
         std::thread::sleep(Duration::from_millis(life_ms));
@@ -317,9 +329,7 @@ fn deceived(lie: Lie) -> String {
     let client = network.client();
     let file = network.join(eager);
     let slot = runtime.block_on(async {
-        let load = Load::begin(&network);
-        tokio::time::sleep(Duration::from_secs(4)).await;
-        load.end().await;
+        grow(&network, &client).await;
         add(&client, &file).await
     });
     network.stop(0);
@@ -402,9 +412,7 @@ fn an_image_for_which_there_is_no_room_holds_nobody_up_and_leaves_nothing() {
         config.disk.min_free_mib = 1_048_576;
     });
     runtime.block_on(async {
-        let load = Load::begin(&network);
-        tokio::time::sleep(Duration::from_secs(4)).await;
-        load.end().await;
+        grow(&network, &client).await;
         add(&client, &file).await;
         client.close().await;
     });
