@@ -66,13 +66,15 @@ impl Admitter {
             let waited = begun.saturating_duration_since(admission.since);
             self.stages.admission.queue.record(waited, 1);
         }
-        let goes_on = self.admit(batch, inside);
+        let transactions = self.admit(batch, inside);
         self.stages.admission.served(begun, count);
-        goes_on
+        // From here on they wait for the replica, and that is counted there.
+        let since = Instant::now();
+        transactions.is_empty() || self.admitted.send(Admitted { transactions, since }).is_ok()
     }
 
-    /// Checks a batch; `false` once nobody takes what is admitted.
-    fn admit(&self, batch: Vec<Admission>, inside: &Inside) -> bool {
+    /// Checks a batch: answers those that are refused, and gives the others.
+    fn admit(&self, batch: Vec<Admission>, inside: &Inside) -> Vec<(VerifiedTransaction, Bringer)> {
         let (transactions, waiting) = self.check_all(batch);
         let verdicts = self.verified.verify_all(transactions);
         let mut transactions = Vec::with_capacity(verdicts.len());
@@ -87,8 +89,7 @@ impl Admitter {
                 }
             }
         }
-        let since = Instant::now();
-        transactions.is_empty() || self.admitted.send(Admitted { transactions, since }).is_ok()
+        transactions
     }
 
     /// All checks but the signature: answers those that fail one, and gives the others with whoever brings them.

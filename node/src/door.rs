@@ -19,7 +19,9 @@ use quipu_ledger::transaction::SignedTransaction;
 
 use crate::client_protocol::{Answer, Rejection};
 use crate::fair::{FairQueue, Room};
-use crate::limits::{ADMISSION_BATCH, ADMISSION_ROOM, ADMISSION_WAIT_MS, RETRY_AFTER_MOST_MS, RETRY_AFTER_MS};
+use crate::limits::{
+    ADMISSION_BATCH, ADMISSION_BATCH_BYTES, ADMISSION_ROOM, ADMISSION_WAIT_MS, RETRY_AFTER_MOST_MS, RETRY_AFTER_MS,
+};
 use crate::members::Members;
 use crate::peer_protocol::TransactionBytes;
 use crate::reply::Reply;
@@ -89,22 +91,21 @@ struct Queue {
 /// How fast what waits is let in: whoever would wait too long is refused, and hears when its turn could have come.
 #[derive(Debug)]
 struct Flow {
-    /// When the last batch went, if others waited behind it.
-    since: Option<Instant>,
+    /// When the last batch went and how many were in it, if others waited behind it.
+    last: Option<(Instant, usize)>,
     /// For each transaction, as a moving mean.
     nanos: u64,
 }
 
 impl Flow {
     /// A batch of `count` goes now, and `left` wait on.
-    fn passed(&mut self, count: usize, left: usize) {
-        let now = Instant::now();
+    fn passed(&mut self, now: Instant, count: usize, left: usize) {
         // Where none waited behind the last one, nothing says that the next would have to wait.
-        let took = self.since.map_or(0, |since| now.duration_since(since).as_nanos());
-        let took = u64::try_from(took).unwrap_or(u64::MAX);
-        let each = took.checked_div(u64::try_from(count).unwrap_or(u64::MAX)).unwrap_or(0);
+        let (since, served) = self.last.unwrap_or((now, 0));
+        let took = u64::try_from(now.duration_since(since).as_nanos()).unwrap_or(u64::MAX);
+        let each = took.checked_div(u64::try_from(served).unwrap_or(u64::MAX)).unwrap_or(0);
         self.nanos = (self.nanos / 8).saturating_mul(7).saturating_add(each / 8);
-        self.since = (left > 0).then_some(now);
+        self.last = (left > 0).then_some((now, count));
     }
 
     /// When `waiting` others will have gone, ms.
@@ -148,7 +149,7 @@ impl Door {
     pub fn new(members: Members) -> (Self, Inside) {
         let queue = Arc::new(Mutex::new(Queue {
             waiting: FairQueue::new(ADMISSION_ROOM),
-            flow: Flow { since: None, nanos: 0 },
+            flow: Flow { last: None, nanos: 0 },
             liars: BTreeSet::new(),
             served: true,
         }));
@@ -242,12 +243,16 @@ impl Inside {
     pub fn batch(&self) -> Option<Vec<Admission>> {
         loop {
             let mut queue = lock(&self.queue);
-            let batch: Vec<Admission> = std::iter::from_fn(|| queue.waiting.pop())
-                .map(|(admission, _)| admission)
-                .take(ADMISSION_BATCH)
-                .collect();
+            let (mut batch, mut bytes) = (Vec::new(), 0_usize);
+            while batch.len() < ADMISSION_BATCH
+                && bytes < ADMISSION_BATCH_BYTES
+                && let Some((admission, length)) = queue.waiting.pop()
+            {
+                batch.push(admission);
+                bytes = bytes.saturating_add(length);
+            }
             let left = queue.waiting.held().items;
-            queue.flow.passed(batch.len(), left);
+            queue.flow.passed(Instant::now(), batch.len(), left);
             drop(queue);
             if !batch.is_empty() {
                 return Some(batch);
@@ -282,6 +287,8 @@ fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use quipu_crypto::id::{NetworkId, TimeMs};
     use quipu_crypto::key::SecretKey;
     use quipu_ledger::membership::{Member, Membership, Parameters};
@@ -402,6 +409,28 @@ mod tests {
             last = let_in(1);
         }
         assert!(last > 100, "{last}");
+    }
+
+    #[test]
+    fn the_last_one_of_a_burst_is_not_charged_with_the_time_of_all_before_it() {
+        let wait_after = |last_batch| {
+            let (mut flow, begun) = (Flow { last: None, nanos: 0 }, Instant::now());
+            flow.passed(begun, ADMISSION_BATCH, last_batch);
+            flow.passed(begun + Duration::from_millis(16), last_batch, 0);
+            flow.wait_ms(FLOOD)
+        };
+        assert_eq!(wait_after(1), wait_after(ADMISSION_BATCH));
+        assert!((1..ADMISSION_WAIT_MS).contains(&wait_after(1)));
+    }
+
+    #[test]
+    fn large_transactions_leave_the_door_a_few_at_a_time() {
+        let (door, inside) = opened();
+        let large = || offer(&door, key(1), vec![1; ADMISSION_BATCH_BYTES / 8]);
+        let _waiting: Vec<_> = std::iter::repeat_with(large).take(20).collect();
+        drop(door);
+        let batches: Vec<_> = std::iter::from_fn(|| Some(inside.batch()?.len())).collect();
+        assert_eq!(batches, [8, 8, 4]);
     }
 
     #[test]

@@ -80,6 +80,8 @@ pub const ADMISSION_ROOM: Room = Room {
 pub const ADMISSION_WAIT_MS: u64 = 250;
 /// Most transactions verified in one batch.
 pub const ADMISSION_BATCH: usize = 512;
+/// A batch ends with the transaction that brings it to so many bytes: what has left the door counts in no room.
+pub const ADMISSION_BATCH_BYTES: usize = 1024 * 1024;
 /// Frames of peers that wait for the inspector.
 ///
 /// Each may hold a whole frame, so few may wait: a full queue holds the peers' streams back.
