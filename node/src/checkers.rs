@@ -71,7 +71,7 @@ fn part(count: usize, pool: &ThreadPool) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use quipu_crypto::hash::Hash;
     use quipu_crypto::id::{NetworkId, TimeMs};
     use quipu_crypto::key::SecretKey;
@@ -80,7 +80,7 @@ mod tests {
 
     use super::*;
 
-    fn signed(number: u16) -> SignedTransaction {
+    pub(crate) fn signed(number: usize) -> SignedTransaction {
         let sender = SecretKey::from_seed([u8::try_from(number % 7).unwrap(); 32]);
         let body = TransactionBody {
             version: 1,
@@ -98,6 +98,13 @@ mod tests {
         SignedTransaction::sign(body, &sender).unwrap()
     }
 
+    /// The same id under a signature that is none.
+    pub(crate) fn forged(transaction: &SignedTransaction) -> SignedTransaction {
+        let mut bytes = transaction.bytes().to_vec();
+        *bytes.last_mut().unwrap() ^= 1;
+        SignedTransaction::decode(bytes).unwrap()
+    }
+
     #[test]
     fn many_threads_find_the_one_bad_signature_wherever_it_is() {
         let good: Vec<SignedTransaction> = (0..700).map(signed).collect();
@@ -108,9 +115,7 @@ mod tests {
             }
             for bad in [0, 233, 234, 350, 467, 699] {
                 let mut all = good.clone();
-                let mut bytes = all[bad].bytes().to_vec();
-                *bytes.last_mut().unwrap() ^= 1;
-                all[bad] = SignedTransaction::decode(bytes).unwrap();
+                all[bad] = forged(&all[bad]);
                 let claims: Vec<_> = all.iter().map(SignedTransaction::signed_hash).collect();
                 assert!(!checkers.are_good(&claims), "{bad}");
                 for (at, verdict) in checkers.verify_all(all.clone()).into_iter().enumerate() {

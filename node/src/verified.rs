@@ -92,3 +92,31 @@ impl VerifiedMemory {
             .collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checkers::tests::{forged, signed};
+
+    #[test]
+    fn a_verdict_holds_for_one_signature_and_a_bad_one_is_never_remembered() {
+        let (memory, good) = (VerifiedMemory::default(), signed(0));
+        let bad = forged(&good);
+        assert_eq!(good.id(), bad.id());
+        assert!(memory.verify_all(vec![bad.clone()])[0].is_err());
+        assert_eq!(memory.known(&[&good, &bad]), [false, false]);
+        assert!(memory.verify_all(vec![good.clone()])[0].is_ok());
+        assert_eq!(memory.known(&[&good, &bad]), [true, false]);
+    }
+
+    #[test]
+    fn a_verdict_outlives_one_generation_and_not_two() {
+        let (memory, first) = (VerifiedMemory::default(), signed(0));
+        let others: Vec<_> = (1..=REMEMBERED_TRANSACTIONS).map(signed).collect();
+        drop(memory.verify_all(vec![first.clone()]));
+        for is_known in [true, false] {
+            drop(memory.verify_all(others.clone()));
+            assert_eq!(memory.known(&[&first]), [is_known]);
+        }
+    }
+}

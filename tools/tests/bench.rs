@@ -177,13 +177,18 @@ fn an_open_loop_shows_that_the_node_stood_still() {
 #[test]
 fn a_network_that_is_offered_far_too_much_says_busy_keeps_its_leader_and_serves_others() {
     let network = Network::up(3);
+    let file = network.path("modest.key");
+    let file = file.to_str().unwrap();
+    let key = network.quipu(&["key", "generate", file]).expect(0).json();
+    network
+        .quipu(&["member", "add", "modest", &text(&key["public"]), "--role", "writer"])
+        .expect(0);
     let leader = network.leader();
-    let flood = "--rate 40000 --clients 50000 --connections 8 --seconds 5";
+    let flood = "--rate 40000 --clients 50000 --connections 8 --seconds 8";
     let report = network.bench_while(&flood.split(' ').collect::<Vec<_>>(), || {
-        for key in ["first", "second", "third"] {
-            sleep(Duration::from_secs(1));
-            network.quipu(&["tx", "put", key, "of somebody modest"]).expect(0);
-        }
+        // An open loop sends nothing again: one *busy* would show.
+        let modest = network.bench(&["--rate", "50", "--seconds", "2", "--key", file]);
+        assert_eq!(count(&modest, "committed"), 100, "{modest}");
     });
     let line = |name: &str| report.lines().find(|line| line.starts_with(name)).unwrap_or_default();
     assert!(!line("committed").starts_with("committed  0 in"), "{report}");
