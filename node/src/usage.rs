@@ -1,4 +1,5 @@
-//! Keeps what a process has used of its machine: processor, memory, disk, as Linux counts it under `/proc/self`.
+//! Keeps what a process has used of its machine: processor, memory, disk, as Linux counts it under `/proc/self`;
+//! and what the machine itself was denied.
 //!
 //! Invariant: what cannot be read is zero, never an error: nothing depends on it. Other systems have zeros.
 
@@ -118,6 +119,19 @@ pub fn kept_waiting() -> Duration {
     Duration::from_nanos(times(Path::new("/proc/thread-self/schedstat")).1)
 }
 
+/// How long the host of this virtual machine has kept its cores from running, since it began; all cores together.
+#[must_use]
+pub fn stolen() -> Duration {
+    steal(&text("/proc/stat"))
+}
+
+/// The eighth number of the first line, see `proc_stat(5)`.
+fn steal(stat: &str) -> Duration {
+    let field = stat.lines().next().and_then(|all| all.split_whitespace().nth(8));
+    let ticks: u64 = field.and_then(|ticks| ticks.parse().ok()).unwrap_or(0);
+    Duration::from_millis(ticks.saturating_mul(TICK_MS))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -130,6 +144,9 @@ mod tests {
         let io = "rchar: 6976\nwrite_bytes: 4096\ncancelled_write_bytes: 96\n";
         assert_eq!(field(io, "write_bytes:"), 4096);
         assert_eq!(field(io, "none:"), 0);
+        let machine = "cpu  131 47 213 951 409 3 185 152 7 9\ncpu0 65 20 100 470 200 1 90 76 3 4\n";
+        assert_eq!(steal(machine), Duration::from_millis(1_520));
+        assert_eq!(steal("cpu  131 47 213 951\ncpu0 65 20 100 470\n"), Duration::ZERO);
     }
 
     #[test]

@@ -77,12 +77,16 @@ accounts in it. Committed are those that were executed with effect; `failed` one
 
 What is sent again: in a closed loop what a node was too busy for, after the pause that it asks for (counted as \
 busy_answers); with --rate nothing is, it counts as rejected. What nobody answered for is sent again until its fate is \
-known (counted as resent), its time goes on.
+known (counted as resent), its time goes on. A client that was told busy sends little more than the node finishes, \
+and answers busy itself to the rest: those count alike.
 
 Beside it, just before: how many signatures this machine checks and how many synced writes it makes in a second. All \
 transactions are of one sender, which makes checking them in a batch a little cheaper than those of many. And a bare \
 put: how long as many threads as nodes decide take for the messages, signature checks and synced writes that no put \
 can do without, one after the other. What a single client waits longer, software takes.
+
+Stolen is the time for which the host of a virtual machine kept its cores from running during the run, all cores \
+together, on the machine of this command. Whatever is under way then waits: a little of it can decide the p99.
 
 Of each process, between the first step and the last answer: processor time, bytes that it caused to be written to a \
 disk, memory; and of each node the time that transactions waited for each stage and that each stage took, within an \
@@ -90,7 +94,7 @@ eighth. Per transaction means per executed one. What a store still holds in memo
 earlier run left there may be written in this one: bytes written are of use after a long run only.
 
 Signed before the clock starts: everything, or as much as half of --memory takes; the rest is signed by one thread \
-during the run, and whenever a sender finds nothing ready that is an underrun.";
+during the run, and whenever a sender finds nothing ready that is an underrun. Transfers are signed during the run.";
 
 /// Measure throughput and latency of signed transactions.
 #[derive(Args, Debug)]

@@ -14,7 +14,7 @@ use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::client::Client;
 use quipu_node::client_protocol::{Answer, Call, Consistency, Entry, Receipt, Rejection};
-use quipu_node::clock;
+use quipu_node::{clock, usage};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
@@ -60,6 +60,8 @@ pub(super) struct Measured {
     /// When the first step was begun, ms since 1970.
     pub(super) began: u64,
     pub(super) elapsed: Duration,
+    /// What the host took from the cores of the client's machine meanwhile.
+    pub(super) stolen: Duration,
     /// Everything that was made for a run by time was sent before the time was over.
     pub(super) ran_dry: bool,
 }
@@ -85,7 +87,7 @@ impl Load {
             client.call(Call::Status, READ_TIMEOUT).await?;
             client.call(Call::Status, READ_TIMEOUT).await?;
         }
-        let began = clock::wall().get();
+        let (began, stolen_before) = (clock::wall().get(), usage::stolen());
         let shared = Arc::new(Shared {
             load: self,
             steps: AtomicUsize::new(0),
@@ -108,6 +110,7 @@ impl Load {
             supply: shared.load.supply,
             began,
             elapsed,
+            stolen: usage::stolen().saturating_sub(stolen_before),
         })
     }
 }

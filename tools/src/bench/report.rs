@@ -34,6 +34,7 @@ impl Bench {
             "value_bytes": self.value_bytes.to_string(),
             "keys": self.keys_report(),
             "seconds": rounded(measured.elapsed.as_secs_f64(), 1000.0),
+            "stolen_s": rounded(measured.stolen.as_secs_f64(), 100.0),
             "committed": tally.committed.to_string(),
             "failed": tally.executed().saturating_sub(tally.committed).to_string(),
             "failed_by_reason": reason("failed"),
@@ -63,16 +64,7 @@ impl Bench {
                         "underruns": signing.underruns.to_string(),
                     }),
                 ),
-                (
-                    "limits",
-                    json!({
-                        "verify_per_s": rounded(limits.verify_per_s, 1.0),
-                        "verify_cores": limits.cores,
-                        "synced_writes_per_s": rounded(limits.synced_writes_per_s, 1.0),
-                        "bare_put_us": limits.bare_put.map(|put| micros(put.p50)),
-                        "bare_put_p99_us": limits.bare_put.map(|put| micros(put.p99)),
-                    }),
-                ),
+                ("limits", limits_report(limits)),
                 (
                     "ratio_to_verify_limit",
                     json!(rounded(rate / limits.verify_per_s.max(1.0), 10_000.0)),
@@ -109,6 +101,16 @@ impl Bench {
             "latency_curve_us": curve(&tally.read_latency),
         })
     }
+}
+
+fn limits_report(limits: &Limits) -> Value {
+    json!({
+        "verify_per_s": rounded(limits.verify_per_s, 1.0),
+        "verify_cores": limits.cores,
+        "synced_writes_per_s": rounded(limits.synced_writes_per_s, 1.0),
+        "bare_put_us": limits.bare_put.map(|put| micros(put.p50)),
+        "bare_put_p99_us": limits.bare_put.map(|put| micros(put.p99)),
+    })
 }
 
 /// How many times a bare put the middle latency is.
@@ -184,13 +186,17 @@ pub(super) fn text(report: &Value) -> String {
 }
 
 /// The limits of the machine, and the run beside them.
-fn beside_the_machine(number: impl Fn(&str) -> String) -> [String; 3] {
+fn beside_the_machine(number: impl Fn(&str) -> String) -> [String; 4] {
     [
         format!(
             "limits     {} batch signature checks a second on {} cores, {} synced writes a second",
             number("/limits/verify_per_s"),
             number("/limits/verify_cores"),
             number("/limits/synced_writes_per_s"),
+        ),
+        format!(
+            "stolen     {} s of this machine's cores, by its host, during the run",
+            number("/stolen_s")
         ),
         format!(
             "bare put   p50 {} us, p99 {} us, with only what no put can do without; p50 is {} times that",
@@ -245,6 +251,7 @@ mod tests {
             supply: Supply::prepare(&plan).unwrap(),
             began: 1_800_000_000_000,
             elapsed: Duration::from_secs(2),
+            stolen: ms(130),
             ran_dry: false,
         };
         let limits = Limits {
@@ -283,6 +290,7 @@ mod tests {
         rejected   1 busy
         signing    1 ahead of the clock, 0.0 a second; 0 underruns
         limits     200000.0 batch signature checks a second on 2 cores, 5000.0 synced writes a second
+        stolen     0.13 s of this machine's cores, by its host, during the run
         bare put   p50 1000 us, p99 4000 us, with only what no put can do without; p50 is 1.0 times that
         ratio      0.005 of the signature limit (every node checks every signature), 0.2 transactions a synced write
         ");
