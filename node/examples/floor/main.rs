@@ -1,8 +1,9 @@
 //! Prints how long a single client's put takes at three nodes that are nothing but QUIC, RocksDB and Ed25519: one cost
 //! after the other, in short turns, so that all meet the same machine.
 //!
-//! Each node is one thread that hands nothing over. There is no engine, chain, digest, journal or certificate: what a
-//! real put takes longer, those take. `cargo run --release -p quipu-node --example floor`; it stores under `TMPDIR`.
+//! Each node is a process, and does all on one thread. The last cost is the real ledger. There is no engine, pool,
+//! watermark or certificate; and followers execute nothing, as if that were in nobody's way.
+//! `cargo run --release -p quipu-node --example floor`; it stores under `TMPDIR`.
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,
@@ -11,31 +12,49 @@
 )]
 
 #[expect(dead_code, reason = "nobody is told apart here")]
-#[path = "../src/network/identity.rs"]
+#[path = "../../src/network/identity.rs"]
 mod identity;
+mod ledger;
+#[path = "../../../ledger/tests/network/mod.rs"]
+#[expect(unexpected_cfgs, reason = "the ledger's features are not known here")]
+mod network;
 
 use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::process::{Child, Command};
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{env, io};
 
 use quinn::{ClientConfig, Endpoint, EndpointConfig, RecvStream, SendStream, ServerConfig, TokioRuntime};
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::signature::{Signature, SignedHash, verify_batch};
+use quipu_ledger::block::Block;
 use quipu_ledger::codec;
 use rocksdb::{DB, WriteBatch, WriteOptions};
 use serde::{Deserialize, Serialize};
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 use tokio::task::yield_now;
+use tokio::time::timeout;
 
 use self::identity::{Identity, SERVER_NAME};
+use self::ledger::Ledger;
+
+/// That of a node.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const ALPN: &[u8] = b"floor";
-/// Bytes of a message: about those of a put with 200 bytes of value.
-const MESSAGE: usize = 400;
+/// Bytes of a record in the log: about those of a put with 200 bytes of value.
+const RECORD: usize = 400;
+/// A node that nobody calls for so long ends.
+const PATIENCE: Duration = Duration::from_secs(30);
 const TURNS: usize = 20;
-const PUTS_IN_A_TURN: usize = 100;
+const PUTS_IN_A_TURN: usize = 110;
+/// The first puts of a turn meet what the turn before has left, and are not counted.
+const WARM_UP: usize = 10;
 
 /// What a put pays for; each has those before it as well.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd, Serialize, Deserialize)]
@@ -48,27 +67,33 @@ enum Cost {
     Signatures,
     /// The id and the key are looked for; value, history, result and id are written, without a log.
     State,
+    /// All that as the ledger does it: with a chain of blocks, digest and journal of the state, and every record.
+    Ledger,
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Put {
     cost: Cost,
     number: u64,
     id: Hash,
     /// Of the sender, and of the leader.
     signatures: [Signature; 2],
+    /// The transaction, or its block; nothing on the way back.
+    #[serde(with = "serde_bytes")]
+    bytes: Vec<u8>,
 }
 
-/// A socket, a store, and the keys of sender and leader.
+/// A socket, a bare store, a ledger, and the keys of sender and leader.
 struct Party {
     endpoint: Endpoint,
     store: DB,
+    ledger: Ledger,
     keys: [SecretKey; 2],
 }
 
 impl Party {
     /// Does `work` on the calling thread, and on no other.
-    fn run(socket: UdpSocket, work: impl AsyncFnOnce(&Self)) {
+    fn run(socket: UdpSocket, work: impl AsyncFnOnce(&mut Self)) {
         let keys = [1, 2].map(|seed| SecretKey::from_seed([seed; 32]));
         let identity = Identity::new(&keys[1]).unwrap();
         let server = ServerConfig::with_crypto(Arc::new(identity.server(&[ALPN]).unwrap()));
@@ -80,8 +105,13 @@ impl Party {
             let settings = EndpointConfig::default();
             let mut endpoint = Endpoint::new(settings, Some(server), socket, Arc::new(TokioRuntime)).unwrap();
             endpoint.set_default_client_config(client);
-            let party = Self { endpoint, store, keys };
-            work(&party).await;
+            let mut party = Self {
+                endpoint,
+                store,
+                ledger: Ledger::new(),
+                keys,
+            };
+            work(&mut party).await;
             party.endpoint.close(0_u32.into(), b"");
             party.endpoint.wait_idle().await;
         });
@@ -93,11 +123,12 @@ impl Party {
     }
 
     async fn accept(&self) -> (SendStream, RecvStream) {
-        let connection = self.endpoint.accept().await.unwrap().await.unwrap();
+        let caller = timeout(PATIENCE, self.endpoint.accept()).await.unwrap();
+        let connection = caller.unwrap().await.unwrap();
         connection.accept_bi().await.unwrap()
     }
 
-    async fn lead(&self, addresses: [SocketAddr; 2]) {
+    async fn lead(&mut self, addresses: Vec<SocketAddr>) {
         let (acknowledge, mut acknowledged) = watch::channel(0);
         let mut followers = Vec::new();
         for address in addresses {
@@ -111,39 +142,46 @@ impl Party {
         }
         let (mut client, mut puts) = self.accept().await;
         while let Some(mut put) = receive(&mut puts).await {
-            if put.cost >= Cost::Signatures {
+            let block = (put.cost == Cost::Ledger).then(|| self.ledger.propose(&put.bytes));
+            if let Some(block) = &block {
+                put.bytes = block.encode();
+            } else if put.cost >= Cost::Signatures {
                 assert!(verify_batch(&self.claims(&put)[..1]));
                 put.signatures[1] = self.keys[1].sign(&put.id);
             }
             send(&mut followers, &put).await;
-            self.log(&put);
+            self.log(&put, block.as_ref());
             acknowledged.wait_for(|last| *last >= put.number).await.unwrap();
-            self.execute(&put);
+            self.execute(&put, block.as_ref());
+            put.bytes.clear();
             send([&mut client], &put).await;
         }
     }
 
-    async fn follow(&self) {
+    async fn follow(&mut self) {
         let (mut leader, mut puts) = self.accept().await;
-        while let Some(put) = receive(&mut puts).await {
-            assert!(put.cost < Cost::Signatures || verify_batch(&self.claims(&put)));
-            self.log(&put);
+        while let Some(mut put) = receive(&mut puts).await {
+            let block = (put.cost == Cost::Ledger).then(|| self.ledger.inspect(&put.bytes));
+            assert!(block.is_some() || put.cost < Cost::Signatures || verify_batch(&self.claims(&put)));
+            self.log(&put, block.as_ref());
+            put.bytes.clear();
             send([&mut leader], &put).await;
-            self.execute(&put);
         }
     }
 
     async fn measure(&self, leader: SocketAddr) {
-        let costs = [Cost::Messages, Cost::Log, Cost::Signatures, Cost::State];
+        let costs = [Cost::Messages, Cost::Log, Cost::Signatures, Cost::State, Cost::Ledger];
         let turns = costs.repeat(TURNS).into_iter().flat_map(|cost| [cost; PUTS_IN_A_TURN]);
         let puts: Vec<Put> = turns.zip(1..).map(|(cost, number)| self.sign(cost, number)).collect();
         let mut times = costs.map(|_| Vec::<Duration>::new());
         let (mut leader, mut answers) = self.dial(leader).await;
-        for put in puts {
+        for (place, put) in puts.into_iter().enumerate() {
             let begun = Instant::now();
             send([&mut leader], &put).await;
             assert_eq!(receive(&mut answers).await.unwrap().number, put.number);
-            times[put.cost as usize].push(begun.elapsed());
+            if place % PUTS_IN_A_TURN >= WARM_UP {
+                times[put.cost as usize].push(begun.elapsed());
+            }
         }
         for (cost, mut times) in costs.into_iter().zip(times) {
             times.sort_unstable();
@@ -160,6 +198,7 @@ impl Party {
             number,
             id,
             signatures,
+            bytes: self.ledger.transaction(number),
         }
     }
 
@@ -171,18 +210,20 @@ impl Party {
         })
     }
 
-    fn log(&self, put: &Put) {
-        if put.cost >= Cost::Log {
+    fn log(&self, put: &Put, block: Option<&Block>) {
+        if let Some(block) = block {
+            self.ledger.log(block);
+        } else if put.cost >= Cost::Log {
             let mut how = WriteOptions::default();
             how.set_sync(true);
-            self.store
-                .put_opt(put.number.to_be_bytes(), [0; MESSAGE], &how)
-                .unwrap();
+            self.store.put_opt(put.number.to_be_bytes(), [0; RECORD], &how).unwrap();
         }
     }
 
-    fn execute(&self, put: &Put) {
-        if put.cost >= Cost::State {
+    fn execute(&mut self, put: &Put, block: Option<&Block>) {
+        if let Some(block) = block {
+            self.ledger.execute(block);
+        } else if put.cost >= Cost::State {
             let key = |kind: &str| [kind.as_bytes(), put.id.as_bytes()].concat();
             assert_eq!(self.store.multi_get(["id", "value"].map(key)), [Ok(None), Ok(None)]);
             let mut batch = WriteBatch::default();
@@ -196,8 +237,8 @@ impl Party {
 }
 
 async fn send(streams: impl IntoIterator<Item = &mut SendStream>, put: &Put) {
-    let mut message = codec::encode(put);
-    message.resize(MESSAGE, 0);
+    let put = codec::encode(put);
+    let message = [&u16::try_from(put.len()).unwrap().to_be_bytes(), put.as_slice()].concat();
     for stream in streams {
         // Who has left ends the other direction, too.
         let _gone = stream.write_all(&message).await;
@@ -207,20 +248,40 @@ async fn send(streams: impl IntoIterator<Item = &mut SendStream>, put: &Put) {
 }
 
 async fn receive(stream: &mut RecvStream) -> Option<Put> {
-    let mut message = [0; MESSAGE];
+    let mut message = vec![0; stream.read_u16().await.ok()?.into()];
     stream.read_exact(&mut message).await.ok()?;
     Some(postcard::from_bytes(&message).unwrap())
 }
 
+/// Starts this program as a node, with its socket as standard input. It ends with the connection that it serves.
+fn start(followers: &[SocketAddr]) -> (Child, SocketAddr) {
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let address = socket.local_addr().unwrap();
+    let mut command = Command::new(env::current_exe().unwrap());
+    command.arg("node").args(followers.iter().map(ToString::to_string));
+    (command.stdin(OwnedFd::from(socket)).spawn().unwrap(), address)
+}
+
+/// A node leads where it has followers.
+fn serve(followers: Vec<SocketAddr>) {
+    let socket = io::stdin().as_fd().try_clone_to_owned().unwrap().into();
+    if followers.is_empty() {
+        Party::run(socket, Party::follow);
+    } else {
+        Party::run(socket, async |party| party.lead(followers).await);
+    }
+}
+
 fn main() {
-    let [client, leader, followers @ ..] = [(); 4].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
-    let leads_at = leader.local_addr().unwrap();
-    let follow_at = followers.each_ref().map(|socket| socket.local_addr().unwrap());
-    thread::scope(|scope| {
-        for socket in followers {
-            scope.spawn(|| Party::run(socket, Party::follow));
-        }
-        scope.spawn(|| Party::run(leader, async |party| party.lead(follow_at).await));
-        Party::run(client, async |party| party.measure(leads_at).await);
-    });
+    let mut arguments = env::args().skip(1);
+    if arguments.next().as_deref() == Some("node") {
+        return serve(arguments.map(|address| address.parse().unwrap()).collect());
+    }
+    let (followers, follow_at): (Vec<_>, Vec<_>) = (0..2).map(|_| start(&[])).unzip();
+    let (leader, leads_at) = start(&follow_at);
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    Party::run(socket, async |party| party.measure(leads_at).await);
+    for mut node in followers.into_iter().chain([leader]) {
+        assert!(node.wait().unwrap().success());
+    }
 }
