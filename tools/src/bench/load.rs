@@ -4,7 +4,7 @@
 //! busy node refuses is sent again by a client of a closed loop, when the node says, and by nobody in an open one.
 
 use std::future::{Future, poll_fn};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::thread;
@@ -35,6 +35,9 @@ const NOTHING_READY: Duration = Duration::from_millis(1);
 const DOZE: Duration = Duration::from_micros(300);
 /// Its longest.
 const LOOK: Duration = Duration::from_millis(5);
+/// For so long after the client held a step back, every sleep is the longest: a busy node has enough that waits, and on
+/// the same machine each waking takes time from it. Latencies still begin when a step was due.
+const OVERLOADED: Duration = Duration::from_secs(1);
 
 /// What to send, and how.
 pub(super) struct Load {
@@ -71,6 +74,8 @@ struct Shared {
     load: Load,
     /// Steps that were begun: whose turn it is follows from it.
     steps: AtomicUsize,
+    /// Whether the client held a step back since the timetable was last looked at.
+    held_back: Arc<AtomicBool>,
     begun: Instant,
     tally: Mutex<Tally>,
     progress: Progress,
@@ -91,6 +96,7 @@ impl Load {
         let shared = Arc::new(Shared {
             load: self,
             steps: AtomicUsize::new(0),
+            held_back: Arc::default(),
             begun: Instant::now(),
             tally,
             progress: Progress::spinner(output, "sending"),
@@ -143,8 +149,8 @@ impl Shared {
     async fn as_due(self: Arc<Self>, schedule: Schedule, most: u32) {
         let places = Arc::new(Semaphore::new(usize::try_from(most).unwrap_or(usize::MAX)));
         let (due, mut dues) = mpsc::unbounded_channel();
-        let begun = self.begun;
-        thread::spawn(move || tell_when_due(schedule, begun, &due));
+        let (begun, held_back) = (self.begun, Arc::clone(&self.held_back));
+        thread::spawn(move || tell_when_due(schedule, begun, &held_back, &due));
         let mut number = 0_u64;
         'all: while let Some(upto) = dues.recv().await {
             while number < upto {
@@ -163,6 +169,7 @@ impl Shared {
         let latency = move |shared: &Self| schedule.latency(number, shared.begun.elapsed());
         // What would not even be sent is not taken: the next one that is due finds it.
         if let Some(busy) = client.busy().filter(|_| self.load.plan.workload == Workload::Put) {
+            self.held_back.store(true, Ordering::Relaxed);
             let late = latency(self);
             self.lagged(late);
             self.count(End::Busy(busy), late);
@@ -319,8 +326,8 @@ fn executed(receipt: &Receipt) -> End {
 }
 
 /// Says how many are due, whenever that changes. A thread of its own: its sleep is finer than the runtime's timer.
-fn tell_when_due(schedule: Schedule, begun: Instant, due: &mpsc::UnboundedSender<u64>) {
-    let mut told = 0_u64;
+fn tell_when_due(schedule: Schedule, begun: Instant, held_back: &AtomicBool, due: &mpsc::UnboundedSender<u64>) {
+    let (mut told, mut calm_from) = (0_u64, Duration::ZERO);
     while told < schedule.total() {
         let elapsed = begun.elapsed();
         let upto = schedule.due_by(elapsed);
@@ -330,7 +337,11 @@ fn tell_when_due(schedule: Schedule, begun: Instant, due: &mpsc::UnboundedSender
                 return;
             }
         }
+        if held_back.swap(false, Ordering::Relaxed) {
+            calm_from = elapsed.saturating_add(OVERLOADED);
+        }
+        let shortest = if elapsed < calm_from { LOOK } else { DOZE };
         let left = schedule.due(told).saturating_sub(begun.elapsed());
-        thread::sleep(left.clamp(DOZE, LOOK));
+        thread::sleep(left.clamp(shortest, LOOK));
     }
 }
