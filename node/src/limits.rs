@@ -66,6 +66,10 @@ pub const CERTIFY_AGAIN_MS: u64 = 3_000;
 pub const PROMOTION_MS: u64 = 2_000;
 /// A block with fewer bytes of transactions is made only when no other waits for its commit.
 pub const SMALL_BLOCK_BYTES: usize = 32 * 1024;
+/// While a leader has yet to execute so many committed blocks, it lets the next one grow.
+pub const UNEXECUTED_BLOCKS: u64 = 3;
+/// But no longer than this, ms: followers answer their clients without the leader's execution.
+pub const EXECUTION_WAIT_MS: u64 = 50;
 /// A leader with this many uncommitted blocks waits for a full one.
 pub const UNCOMMITTED_BLOCKS: u64 = 4;
 

@@ -30,6 +30,7 @@ use quipu_ledger::rules::{self, ChainTip, NoAncestors};
 use quipu_node::chain_block::{ChainBlock, to_wire};
 use quipu_node::client_protocol::Rejection;
 use quipu_node::inspect::{ChainNews, Inspector, Known};
+use quipu_node::limits::{EXECUTION_WAIT_MS, UNEXECUTED_BLOCKS};
 use quipu_node::verified::VerifiedMemory;
 
 #[test]
@@ -40,6 +41,26 @@ fn a_single_node_orders_executes_and_answers() {
     cluster.run(200);
     assert_eq!(cluster.receipt(0, ticket).outcome, Outcome::Applied);
     assert_eq!(cluster.value(0, "key").unwrap(), b"value");
+}
+
+#[test]
+fn a_leader_whose_execution_is_behind_lets_the_next_block_grow_but_not_for_ever() {
+    let mut cluster = Cluster::start(3);
+    let leader = cluster.run_until_leader();
+    let (follower, before) = ((leader + 1) % 3, cluster.tip(leader));
+    cluster.stall_execution(leader);
+    let tickets: Vec<_> = (0..20).map(|_| cluster.put(follower, "key", "value")).collect();
+    assert_eq!(cluster.tip(leader).since(before), UNEXECUTED_BLOCKS);
+
+    cluster.run(EXECUTION_WAIT_MS);
+    assert_eq!(
+        cluster.tip(leader).since(before),
+        UNEXECUTED_BLOCKS + 1,
+        "the rest is one block"
+    );
+    for ticket in tickets {
+        assert_eq!(cluster.receipt(follower, ticket).outcome, Outcome::Applied);
+    }
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Keeps what a leader does: its opening block, cutting blocks from the pool, naming what was executed.
 //!
-//! A block is cut as soon as the log writer is idle, or when a full one waits; there is no batch timer. An empty block
-//! is cut only to name an executed height with transactions, or to let the time reach an expiry that somebody waits
-//! for.
+//! A block is cut as soon as the log writer is idle and execution keeps up, or when a full one waits; there is no batch
+//! timer. An empty block is cut only to name an executed height with transactions, or to let the time reach an expiry
+//! that somebody waits for.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
@@ -20,7 +20,10 @@ use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
 
 use super::{Action, Moment, Replica};
 use crate::chain_block::{ChainBlock, configuration};
-use crate::limits::{IDLE_NAMING_MS, REMEMBERED_TRANSACTIONS, SMALL_BLOCK_BYTES, UNCOMMITTED_BLOCKS};
+use crate::limits::{
+    EXECUTION_WAIT_MS, IDLE_NAMING_MS, REMEMBERED_TRANSACTIONS, SMALL_BLOCK_BYTES, UNCOMMITTED_BLOCKS,
+    UNEXECUTED_BLOCKS,
+};
 
 /// What only a leader needs.
 #[derive(Debug)]
@@ -226,7 +229,14 @@ impl Replica {
         let uncommitted = self.chain.tip().id().height.since(self.committed.height);
         let bytes = self.pool.bytes();
         let in_time = uncommitted == 0 || (uncommitted < UNCOMMITTED_BLOCKS && bytes >= SMALL_BLOCK_BYTES);
-        bytes >= BLOCK_CUT_BYTES || (self.unsynced == 0 && in_time)
+        bytes >= BLOCK_CUT_BYTES || (self.unsynced == 0 && in_time && !self.execution_has_enough(moment))
+    }
+
+    /// Another block would only wait for execution. Cut all the same, blocks crumble: the answers of one bring the next
+    /// transactions, which are split again and never joined, and the cost of each slows what is slowest already.
+    fn execution_has_enough(&self, moment: &Moment<'_>) -> bool {
+        let waited = moment.now.0.saturating_sub(self.leading.cut_at.0);
+        self.committed.height.since(self.agreement.executed()) >= UNEXECUTED_BLOCKS && waited < EXECUTION_WAIT_MS
     }
 
     fn empty_block_is_due(&self, moment: &Moment<'_>) -> bool {
