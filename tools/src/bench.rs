@@ -139,6 +139,9 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     #[arg(value_parser = clap::value_parser!(u32).range(2..=100_000_000))]
     key_count: u32,
+    /// What all keys begin with, after `bench/` (default: a new name). Runs of one name meet each other's keys.
+    #[arg(long, value_name = "NAME")]
+    key_space: Option<String>,
     /// How uneven Zipf is: 0 is even, 0.99 is usual.
     #[arg(long, value_name = "EXPONENT", default_value_t = 0.99, value_parser = read_exponent)]
     zipf_exponent: f64,
@@ -264,12 +267,19 @@ impl Bench {
             let text = format!("--workload {} needs keys that are there before", self.workload.name());
             return Err(Failure::usage(text).hint("choose --keys uniform or --keys zipf"));
         }
+        if self.key_space.is_some() && self.workload == Workload::Transfer {
+            let text = "--workload transfer adds up all of its accounts, so it shares its keys with no other run";
+            return Err(Failure::usage(text).hint("leave out --key-space"));
+        }
         let most = session.genesis.membership().parameters.max_lifetime_ms;
         let lifetime = Duration::from_millis(most.saturating_sub(most / 10));
-        let run = hex::encode(quipu_crypto::random::bytes::<4>()?);
+        let name = match &self.key_space {
+            Some(name) => name.clone(),
+            None => hex::encode(quipu_crypto::random::bytes::<4>()?),
+        };
         Ok(Plan {
             workload: self.workload,
-            space: KeySpace::new(format!("bench/{run}/"), keys, self.key_count, self.zipf_exponent)?,
+            space: KeySpace::new(format!("bench/{name}/"), keys, self.key_count, self.zipf_exponent)?,
             fresh: keys == Keys::Fresh,
             namespace: self.namespace.clone(),
             value_bytes: usize::try_from(self.value_bytes).unwrap_or(usize::MAX),

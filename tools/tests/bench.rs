@@ -153,6 +153,19 @@ fn each_workload_counts_what_the_ledger_has() {
 }
 
 #[test]
+fn runs_of_one_key_space_write_the_same_keys() {
+    let network = Network::up(1);
+    let words = ["--transactions", "3", "--key-space", "shared"];
+    network.bench(&words);
+    network.bench(&words);
+    let history = network.quipu(&["history", "bench/shared/00000002"]).expect(0).json();
+    assert_eq!(history["entries"].as_array().unwrap().len(), 2, "{history}");
+    network
+        .quipu(&["bench", "--workload", "transfer", "--key-space", "shared"])
+        .expect(2);
+}
+
+#[test]
 fn an_open_loop_shows_that_the_node_stood_still() {
     let network = Network::up(1);
     // Four may be on their way: all others that become due meanwhile cannot even be sent.

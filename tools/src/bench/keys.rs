@@ -39,7 +39,7 @@ pub(super) type Chance = Xoshiro256PlusPlus;
 /// The keys of one run.
 #[derive(Clone, Debug)]
 pub(super) struct KeySpace {
-    /// Begins every key: no two runs share one.
+    /// Begins every key.
     prefix: String,
     pub(super) count: u64,
     zipf: Option<Zipf<f64>>,

@@ -79,7 +79,8 @@ impl Plan {
 
     /// The steps of a chunk, drawn in order.
     fn draw(&self, chunk: u64) -> Vec<Wish> {
-        let mut chance = Chance::seed_from_u64(self.seed.wrapping_add(chunk));
+        // Not their sum: the next seed would draw the same, one chunk earlier.
+        let mut chance = Chance::seed_from_u64(self.seed.rotate_left(32) ^ chunk);
         let first = chunk.saturating_mul(CHUNK);
         let last = first.saturating_add(CHUNK).min(self.count);
         (first..last).map(|number| self.wish(number, &mut chance)).collect()
@@ -379,6 +380,22 @@ pub(super) mod tests {
         assert_eq!(supply.signing().unwrap().underruns, 2);
         drop(sender);
         assert!(matches!(supply.take(), Taken::End));
+    }
+
+    #[test]
+    fn the_next_seed_repeats_no_chunk() {
+        let first_value = |(seed, chunk)| {
+            let plan = Plan {
+                seed,
+                ..plan(Workload::Put, 2 * CHUNK, 16)
+            };
+            match plan.draw(chunk).remove(0) {
+                Wish::Put { value, .. } => value,
+                Wish::Ready(step) => panic!("{step:?}"),
+            }
+        };
+        let values = [(1, 0), (1, 1), (2, 0), (2, 1)].map(first_value);
+        assert_eq!(std::collections::BTreeSet::from(values).len(), 4);
     }
 
     #[test]
