@@ -13,6 +13,7 @@ mod derived;
 mod error;
 mod executor;
 mod gap;
+mod ids;
 mod journal;
 mod load;
 mod log;
@@ -20,6 +21,7 @@ mod near;
 mod options;
 mod paths;
 mod prune;
+mod reclaim;
 pub mod record;
 mod repair;
 mod tables;
@@ -32,7 +34,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::{BlockId, Height, Incarnation, NetworkId};
+use quipu_crypto::id::{BlockId, Height, Incarnation, NetworkId, TimeMs};
 use rocksdb::WriteBatch;
 
 use crate::block::{Block, Executed, Header};
@@ -53,6 +55,7 @@ pub use log::LogChange;
 pub use options::StoreOptions;
 use paths::Pieces;
 pub(crate) use prune::Offered;
+use reclaim::Reclaimer;
 use record::{FORMAT_VERSION, Family, meta};
 pub use tables::{OnDisk, Tables};
 pub(crate) use unread::{Counts, Unread};
@@ -80,6 +83,7 @@ struct Inner {
     executor_exists: AtomicBool,
     /// What paths between blocks are made of.
     pieces: Mutex<Pieces>,
+    reclaimer: Mutex<Reclaimer>,
     /// Whether the log ended in damaged records when the store was opened, and was cut there.
     cut_at_opening: bool,
 }
@@ -88,6 +92,8 @@ struct Inner {
 struct Position {
     tip: BlockId,
     executed: Height,
+    /// The replay memory has all that expire later than this; not known before a block is executed.
+    remembers_after: Option<TimeMs>,
 }
 
 impl Store {
@@ -178,13 +184,18 @@ impl Store {
         Ok(Self(Arc::new(Inner {
             network: NetworkId(required(network, Family::Meta, meta::NETWORK)?),
             incarnation: required(incarnation, Family::Meta, meta::INCARNATION)?,
-            position: Mutex::new(Position { tip, executed }),
+            position: Mutex::new(Position {
+                tip,
+                executed,
+                remembers_after: None,
+            }),
             missing: Mutex::new(Missing::read(&database)?),
             offered: Mutex::default(),
             deriving: Mutex::new(()),
             poison: OnceLock::new(),
             executor_exists: AtomicBool::new(false),
             pieces: Mutex::default(),
+            reclaimer: Mutex::default(),
             cut_at_opening: damaged,
             database,
         })))

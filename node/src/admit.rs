@@ -9,7 +9,7 @@ use std::time::Instant;
 use crossbeam_channel::Sender;
 use quipu_crypto::id::{Height, NetworkId, TimeMs, TransactionId};
 use quipu_ledger::codec::DecodeError;
-use quipu_ledger::execute;
+use quipu_ledger::execute::{self, Remembered};
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::result::Reason;
@@ -101,12 +101,15 @@ impl Admitter {
         };
         let read = |Admission { bytes, bringer, .. }| unless_refused(rules.read(bytes), bringer);
         let read: Vec<_> = batch.into_iter().filter_map(read).collect();
-        let ids: Vec<TransactionId> = read.iter().map(|(transaction, _)| transaction.id()).collect();
+        let ids: Vec<_> = read
+            .iter()
+            .map(|(transaction, _)| Remembered::of(transaction))
+            .collect();
         // Where that fails, each is looked for by itself: only those hear of the damage whom it concerns.
-        let indexed = self.store.are_indexed(&ids).unwrap_or_else(|_| vec![true; ids.len()]);
+        let executed = self.store.were_executed(&ids).unwrap_or_else(|_| vec![true; ids.len()]);
         let check =
-            |((transaction, bringer), indexed)| unless_refused(self.check(&rules, transaction, indexed), bringer);
-        read.into_iter().zip(indexed).filter_map(check).unzip()
+            |((transaction, bringer), executed)| unless_refused(self.check(&rules, transaction, executed), bringer);
+        read.into_iter().zip(executed).filter_map(check).unzip()
     }
 
     /// What the index does not show yet, the replica finds or execution.
@@ -114,10 +117,10 @@ impl Admitter {
         &self,
         rules: &Rules<'_>,
         transaction: SignedTransaction,
-        indexed: bool,
+        executed: bool,
     ) -> Result<SignedTransaction, Box<Answer>> {
         let checked = rules.check(transaction, |id| {
-            let found = if indexed { find(&self.store, id) } else { Ok(None) };
+            let found = if executed { find(&self.store, id) } else { Ok(None) };
             found.map_err(|error| unreadable(&error))
         });
         checked.map_err(|refusal| match *refusal {

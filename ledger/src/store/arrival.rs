@@ -141,6 +141,7 @@ impl Store {
 
     /// Takes away the state with its journal, and the replay memory: others take their place.
     pub(crate) fn clear_state(&self) -> Result<(), StoreError> {
+        self.position().remembers_after = None;
         let mut batch = WriteBatch::default();
         for family in [
             Family::State,

@@ -118,6 +118,13 @@ impl Database {
         Ok(self.db.property_int_value(property)?.unwrap_or(0))
     }
 
+    /// Switches an option of a family, until the database is closed.
+    pub(super) fn switch(&self, family: Family, option: &str, on: bool) -> Result<(), StoreError> {
+        Ok(self
+            .db
+            .set_options_cf(self.family(family)?, &[(option, &on.to_string())])?)
+    }
+
     /// The value of a key.
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.db
@@ -282,6 +289,34 @@ mod tests {
         database.compact(Family::State, b"a", b"z").unwrap();
         let level = |level| database.number(Family::State, &format!("rocksdb.num-files-at-level{level}"));
         (0..7).map(|number| level(number).unwrap()).sum()
+    }
+
+    #[test]
+    fn a_look_into_a_table_whose_filter_and_index_outgrow_the_cache_reads_little() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = StoreOptions {
+            block_cache: 16 * 1024,
+            ..StoreOptions::default()
+        };
+        let database = Database::open(dir.path(), &settings, &Mode::Create).unwrap();
+        let mut batch = WriteBatch::default();
+        for key in (0..400_000_u64).step_by(2) {
+            batch.put_cf(database.family(Family::State).unwrap(), key.to_be_bytes(), [7; 100]);
+        }
+        database.write(batch, Durability::Derived).unwrap();
+        database.compact(Family::State, &[0], &[1]).unwrap();
+
+        rocksdb::perf::set_perf_stats(rocksdb::PerfStatsLevel::EnableCount);
+        let mut counters = rocksdb::PerfContext::default();
+        for key in (0..400_000_u64).step_by(40_001) {
+            counters.reset();
+            assert_eq!(
+                database.contains(Family::State, &key.to_be_bytes()).unwrap(),
+                key % 2 == 0
+            );
+            let read = counters.metric(rocksdb::PerfMetric::BlockReadByte);
+            assert!((1..20_000).contains(&read), "{read} bytes for key {key}");
+        }
     }
 
     #[test]

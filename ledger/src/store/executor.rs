@@ -15,6 +15,7 @@ use rocksdb::WriteBatch;
 use super::database::Durability;
 use super::derived::{Derived, Known};
 use super::error::{BlockDamage, RecordDamage, StoreError};
+use super::ids;
 use super::journal;
 use super::log;
 use super::record::{self, Family, HistoryRecord, ResultsRecord, height_key, meta};
@@ -23,7 +24,7 @@ use super::workers::Workers;
 use super::{Store, damaged, read_executed, read_meta, required};
 use crate::block::{Block, Executed, Kind};
 use crate::codec;
-use crate::execute::{self, Effects, Progress, Remembered, replay_boundary};
+use crate::execute::{self, Effects, Progress};
 use crate::journal::Journal;
 use crate::membership::Membership;
 use crate::operation::Version;
@@ -213,7 +214,8 @@ impl Executor {
 
         let deriving = self.store.deriving();
         put_effects(&mut self.derived, id.height, &effects)?;
-        put_ids(&mut self.derived, block, &effects, self.time)?;
+        self.store.position().remembers_after = Some(block.header().time);
+        ids::put(&mut self.derived, block, &effects, self.time)?;
         if let Some(journal) = &mut self.journal {
             journal::advance(&mut self.derived, journal, id.height, &effects.changes)?;
         }
@@ -223,6 +225,7 @@ impl Executor {
         put_progress(&mut self.derived, &progress, trees, &effects.results)?;
         self.derived.write(id.height)?;
         drop(deriving);
+        self.store.watch_garbage();
 
         self.progress = progress;
         self.frontier = frontier;
@@ -255,42 +258,6 @@ fn put_effects(derived: &mut Derived, height: Height, effects: &Effects<'_>) -> 
         })
     });
     derived.put_unread(Family::History, written)
-}
-
-/// The ids of a block; `before` is the time of the one below it.
-fn put_ids(derived: &mut Derived, block: &Block, effects: &Effects<'_>, before: TimeMs) -> Result<(), StoreError> {
-    let height = block.header().height;
-    let at = |position: u32| {
-        let transaction = usize::try_from(position)
-            .ok()
-            .and_then(|at| block.transactions().get(at));
-        transaction.map(|transaction| (Remembered::of(transaction), Version { height, position }))
-    };
-    let (last, boundary) = (replay_boundary(before), replay_boundary(block.header().time));
-    if boundary > last {
-        let (from, to) = record::forgotten_range(last, boundary);
-        derived.remove(Family::Recent, &from, &to)?;
-    }
-    // In order of keys, as the changes are: neighbours find their place in memory at half the cost.
-    let mut first: Vec<(Remembered, Version)> = effects.first.iter().copied().filter_map(at).collect();
-    first.sort_unstable_by_key(|(entry, _)| entry.id);
-    let positions = first
-        .iter()
-        .map(|(entry, version)| (entry.id.0.as_bytes(), record::encode_position(*version)));
-    derived.put_unread(Family::Transactions, positions)?;
-    first.sort_unstable_by_key(|(entry, _)| *entry);
-    derived.put(
-        Family::Recent,
-        first.iter().map(|(entry, _)| (record::recent_key(entry), Some([]))),
-    )?;
-    // These are read again: the first position of an id stays.
-    for (entry, version) in effects.expired.iter().copied().filter_map(at) {
-        let id = entry.id.0.as_bytes();
-        if !derived.known().contains(Family::Transactions, id)? {
-            derived.put(Family::Transactions, [(id, Some(record::encode_position(version)))])?;
-        }
-    }
-    Ok(())
 }
 
 /// How far execution is: what it takes to go on from there.

@@ -6,8 +6,8 @@
 use std::path::Path;
 
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompactionStyle, DBCompressionType, DBRecoveryMode, LogLevel,
-    Options, UniversalCompactOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompactionStyle, DBCompressionType,
+    DBRecoveryMode, LogLevel, Options, UniversalCompactOptions,
 };
 
 use super::record::Family;
@@ -85,9 +85,18 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
     // readers, who get the block from a peer; a merge that meets it would end every write for good.
     let is_log = matches!(family, Family::Headers | Family::Bodies | Family::Journal);
     settings.set_disable_auto_compactions(is_log);
-    table.set_pin_l0_filter_and_index_blocks_in_cache(!is_log);
+    // Every block asks the young tables of these.
+    let is_hot = matches!(family, Family::State | Family::Recent | Family::Places);
+    table.set_pin_l0_filter_and_index_blocks_in_cache(is_hot);
+    if !is_log {
+        // In pieces of 4 KiB. Whole, the filter of a merged table is larger than a shard of the cache, never stays
+        // there, and is read again for every look.
+        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        table.set_partition_filters(true);
+    }
     table.set_format_version(6);
-    table.set_block_size(8 * KIB);
+    // For each new key, one block of every table of places is unpacked.
+    table.set_block_size(if family == Family::Places { 2 * KIB } else { 8 * KIB });
     // `db_write_buffer_size` decides when to flush; no single family does so much earlier.
     settings.set_write_buffer_size(options.write_buffers);
     settings.set_level_compaction_dynamic_level_bytes(true);
@@ -100,8 +109,7 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
             // Each value would be packed by itself: that gains little on small ones, and costs a quarter of a flush.
             // Large texts pay for it with their room here; the log has them packed.
             blobs(&mut settings, 128, DBCompressionType::None, cache);
-            // What was overwritten is given back by merges: they empty the oldest quarter of the files.
-            settings.set_enable_blob_gc(true);
+            // Merges empty the oldest quarter of the files, while `reclaim` finds that worth it.
             settings.set_blob_gc_age_cutoff(0.25);
         }
         Family::Transactions | Family::Recent | Family::Places => ask_filters_first(&mut settings, &mut table),

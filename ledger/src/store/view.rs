@@ -96,17 +96,6 @@ impl Store {
         Ok(view)
     }
 
-    /// Whether the index has each of `ids` now, in their order. Asks each table once for many of them, where
-    /// [`ReadView::transaction`] goes through all tables for each.
-    ///
-    /// # Errors
-    /// Where the database fails for any of them.
-    pub fn are_indexed(&self, ids: &[TransactionId]) -> Result<Vec<bool>, StoreError> {
-        let keys: Vec<_> = ids.iter().map(|id| id.0.as_bytes()).collect();
-        let database = &self.0.database;
-        database.get_many(Family::Transactions, &keys, |_, position| Ok(position.is_some()))
-    }
-
     /// Every record of a family, as it is now, in order of keys.
     ///
     /// # Errors

@@ -2,6 +2,8 @@
 
 use proptest::prelude::*;
 use quipu_crypto::id::{Height, Incarnation, NetworkId};
+use quipu_ledger::block::Block;
+use quipu_ledger::execute::Remembered;
 use quipu_ledger::limits::REPLAY_PURGE_STEP_MS;
 use quipu_ledger::operation::{Condition, Namespace};
 use quipu_ledger::rules;
@@ -64,6 +66,17 @@ fn assert_reads(store: &Store, model: &Model) {
     }
 }
 
+/// Of all transactions of a chain, executed or yet to be, the store knows those that the model's index has.
+fn assert_known(store: &Store, model: &Model, blocks: &[Block]) {
+    let all: Vec<_> = blocks
+        .iter()
+        .flat_map(Block::transactions)
+        .map(Remembered::of)
+        .collect();
+    let expected: Vec<_> = all.iter().map(|entry| model.index.contains_key(&entry.id)).collect();
+    assert_eq!(store.were_executed(&all).unwrap(), expected);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
@@ -88,6 +101,7 @@ proptest! {
             }
             prop_assert_eq!(executor.executed(), model.last());
             assert_equal(&store, &model);
+            assert_known(&store, &model, &blocks);
         }
         assert_reads(&store, &model);
         prop_assert_eq!(rules::chain_root(&store.frontier().unwrap()), {
@@ -232,6 +246,7 @@ fn the_replay_memory_is_purged_on_the_mark() {
         executor.execute(block).unwrap();
         model.execute(block, &membership);
         assert_equal(&store, &model);
+        assert_known(&store, &model, &blocks);
         sizes.push(model.recent().len());
     }
     assert_eq!(sizes, [0, 2, 2, 1]);

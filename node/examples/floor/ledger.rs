@@ -6,6 +6,7 @@ use quipu_crypto::id::{Incarnation, Term};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::signature::verify_batch;
 use quipu_ledger::block::Block;
+use quipu_ledger::execute::Remembered;
 use quipu_ledger::rules::{self, ChainTip, NoAncestors, ProposerClaims, signatures};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
@@ -54,7 +55,10 @@ impl Ledger {
     /// Admits a transaction and seals it into the next block.
     pub(crate) fn propose(&mut self, transaction: &[u8]) -> Block {
         let transaction = SignedTransaction::decode(transaction).unwrap();
-        assert_eq!(self.store.are_indexed(&[transaction.id()]).unwrap(), [false]);
+        assert_eq!(
+            self.store.were_executed(&[Remembered::of(&transaction)]).unwrap(),
+            [false]
+        );
         assert!(verify_batch(&[transaction.signed_hash()]));
         let (last, body) = (self.tip.header(), network::transactions_of(vec![transaction]));
         let header = self.tip.next(last.term, last.time, last.proposer, last.executed, &body);
