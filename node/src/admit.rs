@@ -112,7 +112,7 @@ impl Admitter {
         read.into_iter().zip(executed).filter_map(check).unzip()
     }
 
-    /// What the index does not show yet, the replica finds or execution.
+    /// What the store does not show yet, the replica finds or execution.
     fn check(
         &self,
         rules: &Rules<'_>,

@@ -14,7 +14,7 @@
 //! | waits in a lane of whoever brings it ([`fair`]), with the way back to it ([`reply`]) | [`door::Door`] | |
 //! | size, network, known id, expiry, rights, signatures in a batch | [`admit::Admitter`] | admit |
 //! | waits here until its fate is known; forwarded to the leader | [`replica`] (`answer`) | replica |
-//! | waits in its sender's lane; cut when the disk is idle; sealed | [`pool::Pool`], [`replica`] (`lead`) | replica |
+//! | waits in its sender's lane; cut when there is room; sealed | [`pool::Pool`], [`replica`] (`lead`) | replica |
 //! | appended, replicated, committed | `quipu_consensus::raft` | replica |
 //! | at a follower: chain rules, proposer, votes, senders | [`inspect::Inspector`] | inspect |
 //! | held until this node has executed what the block names | [`replica`] (`follow`) | replica |

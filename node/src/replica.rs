@@ -310,7 +310,7 @@ impl Replica {
         self.feed(moment, Input::PeerDown { peer, session }, out);
     }
 
-    /// Lets what can go on go on: call it after each batch of events. Cuts a block where the log writer is idle, hands
+    /// Lets what can go on go on: call it after each batch of events. Cuts a block where one is due (see `lead`), hands
     /// committed blocks to the executor, sends what was gathered.
     pub fn flow(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         self.count_own_signature(moment, out);

@@ -139,7 +139,8 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     #[arg(value_parser = clap::value_parser!(u32).range(2..=100_000_000))]
     key_count: u32,
-    /// What all keys begin with, after `bench/` (default: a new name). Runs of one name meet each other's keys.
+    /// What all keys begin with, after `bench/` (default: a new name). Runs of one name meet each other's keys, and
+    /// overwrite each other's fresh ones.
     #[arg(long, value_name = "NAME")]
     key_space: Option<String>,
     /// How uneven Zipf is: 0 is even, 0.99 is usual.

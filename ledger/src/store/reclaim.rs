@@ -2,7 +2,8 @@
 //!
 //! Values of the state lie in files of their own. To free a file, a merge copies what is still in use out of it, and
 //! RocksDB chooses such files by age alone: in a state that only grows it would copy much and free nothing. So it may
-//! do that only while there is garbage. Invariant: nothing here changes what is stored.
+//! do that only while there is garbage. One merge finds it and later ones free it, so the shares below are no caps.
+//! Invariant: nothing here changes what is stored.
 
 use std::sync::PoisonError;
 
@@ -18,11 +19,20 @@ const BEGIN_AT: u64 = 5;
 /// and goes on down to one of so many: each change writes RocksDB's file of options.
 const END_AT: u64 = 10;
 
+/// What the database does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Reclaiming {
+    #[default]
+    Off,
+    On,
+    /// A change has failed, before or after it took effect.
+    Unknown,
+}
+
 /// Watches the garbage among the values of the state.
 #[derive(Debug, Default)]
 pub(super) struct Reclaimer {
-    /// As the database was last told; it opens without.
-    reclaiming: bool,
+    reclaiming: Reclaiming,
     blocks_until_look: u32,
 }
 
@@ -44,10 +54,16 @@ impl Reclaimer {
         self.blocks_until_look = LOOK_EVERY;
         let all = database.number(Family::State, "rocksdb.live-blob-file-size")?;
         let garbage = database.number(Family::State, "rocksdb.live-blob-file-garbage-size")?;
-        let worth = garbage.saturating_mul(if self.reclaiming { END_AT } else { BEGIN_AT }) > all;
-        if worth != self.reclaiming {
+        let one_of = match self.reclaiming {
+            Reclaiming::On => END_AT,
+            Reclaiming::Off | Reclaiming::Unknown => BEGIN_AT,
+        };
+        let worth = garbage.saturating_mul(one_of) > all;
+        let wanted = if worth { Reclaiming::On } else { Reclaiming::Off };
+        if wanted != self.reclaiming {
+            self.reclaiming = Reclaiming::Unknown;
             database.switch(Family::State, "enable_blob_garbage_collection", worth)?;
-            self.reclaiming = worth;
+            self.reclaiming = wanted;
         }
         Ok(())
     }

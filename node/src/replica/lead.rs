@@ -1,8 +1,8 @@
 //! Keeps what a leader does: its opening block, cutting blocks from the pool, naming what was executed.
 //!
-//! A block is cut as soon as the log writer is idle and execution keeps up, or when a full one waits; there is no batch
-//! timer. An empty block is cut only to name an executed height with transactions, or to let the time reach an expiry
-//! that somebody waits for.
+//! A block is cut as soon as the log writer is idle and execution keeps up, or when a full one waits; no timer delays
+//! it, one only ends the wait for execution. An empty block is cut only to name an executed height with transactions,
+//! or to let the time reach an expiry that somebody waits for.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
@@ -220,7 +220,7 @@ impl Replica {
         }
     }
 
-    /// A full block never waits; others wait until the disk is idle. A small one also waits for the blocks that are on
+    /// A full block never waits; others wait for disk and execution. A small one also waits for the blocks that are on
     /// their way: each costs every node the same whatever is in it, and what comes meanwhile goes along.
     fn ready_to_cut(&self, moment: &Moment<'_>) -> bool {
         if self.pool.is_empty() {
