@@ -19,7 +19,7 @@ pub trait Places {
     /// Why they could not be read.
     type Error;
 
-    /// The entry of each of `keys`, in order; `None` where a key has no value.
+    /// The entry of each of `keys`, in order. Asked only for keys that have a value.
     ///
     /// # Errors
     /// Where an entry cannot be read.

@@ -124,8 +124,9 @@ impl Places for Stored<'_> {
 
     fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<Place>>, StoreError> {
         self.known.get_many(Family::Places, keys, |key, value| {
-            let place = value.map(record::decode_place).transpose();
-            decoded(Family::Places, key.as_bytes(), place)
+            // Only keys that have a value are asked for. Taken as new, one would give this node a journal of its own.
+            let value = value.ok_or_else(|| damaged(Family::Places, key.as_bytes(), RecordDamage::Missing))?;
+            decoded(Family::Places, key.as_bytes(), record::decode_place(value)).map(Some)
         })
     }
 

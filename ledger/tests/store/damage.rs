@@ -5,7 +5,7 @@ use std::path::Path;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::store::record::{self, Family};
-use quipu_ledger::store::{BlockDamage, LogChange, Store, StoreError};
+use quipu_ledger::store::{BlockDamage, Executor, LogChange, RecordDamage, Store, StoreError};
 
 use crate::model::{self, BlockPlan, TransactionPlan};
 use crate::network::put;
@@ -175,4 +175,28 @@ fn a_damaged_tip_is_named_when_the_store_is_opened() {
     drop(database);
     let error = Store::open(dir.path()).err().unwrap().to_string();
     assert!(error.starts_with("block 0 is damaged"), "{error}");
+}
+
+#[test]
+fn a_key_whose_place_in_the_journal_is_lost_is_not_taken_as_new() {
+    let dir = tempfile::tempdir().unwrap();
+    let blocks = chain();
+    let store = create(dir.path(), &blocks[0]);
+    store.write_log(&append(&blocks[1..]), true).unwrap();
+    let mut executor = Executor::open(&store).unwrap();
+    for block in &blocks[1..3] {
+        executor.execute(block).unwrap();
+    }
+    drop((executor, store));
+    let database = raw(dir.path());
+    let places = database.cf_handle(Family::Places.name()).unwrap();
+    database.delete_cf(places, b"\x07defaultkey").unwrap();
+    drop(database);
+
+    match Executor::open(&open(dir.path())).unwrap().execute(&blocks[3]) {
+        Err(StoreError::DamagedRecord { family, error, .. }) => {
+            assert_eq!((family, error), ("places", RecordDamage::Missing))
+        }
+        other => panic!("{other:?}"),
+    }
 }
