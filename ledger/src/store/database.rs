@@ -3,6 +3,7 @@
 //! Invariant: a batch is written whole or not at all. Leaves what a batch may hold to `log` and `executor`.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{ColumnFamily, DB, DBRawIterator, ErrorKind, ReadOptions, Snapshot, WriteBatch, WriteOptions};
@@ -10,6 +11,11 @@ use rocksdb::{ColumnFamily, DB, DBRawIterator, ErrorKind, ReadOptions, Snapshot,
 use super::error::{OpenError, StoreError};
 use super::options::{self, StoreOptions};
 use super::record::{FORMAT_VERSION, Family, meta};
+
+/// See [`Database::scattered_read`].
+const KEEP_ONE_IN: u32 = 16;
+/// 2^32 over the golden ratio: unlike a count, its multiples never fall in step with the reads of each block.
+const GOLDEN_STEP: u32 = 0x9e37_79b9;
 
 /// How sure a write must be when it returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +33,8 @@ pub(super) struct Database {
     db: DB,
     dir: PathBuf,
     writable: bool,
+    /// Decides which of execution's reads stay in the cache.
+    lot: AtomicU32,
 }
 
 /// How to open.
@@ -81,6 +89,7 @@ impl Database {
             db,
             dir: dir.to_owned(),
             writable: matches!(mode, Mode::Create | Mode::Write),
+            lot: AtomicU32::new(0),
         })
     }
 
@@ -146,7 +155,9 @@ impl Database {
         mut read: impl FnMut(&K, Option<&[u8]>) -> Result<T, StoreError>,
     ) -> Result<Vec<T>, StoreError> {
         let handle = self.family(family)?;
-        let found = self.db.batched_multi_get_cf(handle, keys, false);
+        let found = self
+            .db
+            .batched_multi_get_cf_opt(handle, keys, false, &self.scattered_read(family));
         let answers = keys.iter().zip(found);
         answers
             .map(|(key, value)| read(key, value.map_err(|error| failed(family, error))?.as_deref()))
@@ -160,7 +171,20 @@ impl Database {
 
     /// An iterator over a family as it is now, for single records that are asked for by their order.
     pub(super) fn order(&self, family: Family) -> Result<DBRawIterator<'_>, StoreError> {
-        Ok(self.db.raw_iterator_cf(self.family(family)?))
+        Ok(self
+            .db
+            .raw_iterator_cf_opt(self.family(family)?, self.scattered_read(family)))
+    }
+
+    /// Of what execution reads of the state, most is overwritten at once, and making room for it in the cache costs
+    /// more than reading it. So only one read in [`KEEP_ONE_IN`] leaves its blocks there: indexes and keys in
+    /// demand soon have their turn (bimodal insertion: Qureshi et al., ISCA 2007).
+    fn scattered_read(&self, family: Family) -> ReadOptions {
+        let mut how = ReadOptions::default();
+        if matches!(family, Family::State | Family::Places) {
+            how.fill_cache(self.lot.fetch_add(GOLDEN_STEP, Ordering::Relaxed) < u32::MAX / KEEP_ONE_IN);
+        }
+        how
     }
 
     /// Reads every record from `first` to before `end`, whichever table it is in: an error tells of damage.
@@ -293,30 +317,55 @@ mod tests {
 
     #[test]
     fn a_look_into_a_table_whose_filter_and_index_outgrow_the_cache_reads_little() {
+        for family in [Family::State, Family::Transactions] {
+            let dir = tempfile::tempdir().unwrap();
+            let settings = StoreOptions {
+                block_cache: 16 * 1024,
+                ..StoreOptions::default()
+            };
+            let database = Database::open(dir.path(), &settings, &Mode::Create).unwrap();
+            let mut batch = WriteBatch::default();
+            for key in (0..400_000_u64).step_by(2) {
+                batch.put_cf(database.family(family).unwrap(), key.to_be_bytes(), [7; 100]);
+            }
+            database.write(batch, Durability::Derived).unwrap();
+            database.compact(family, &[0], &[1]).unwrap();
+
+            rocksdb::perf::set_perf_stats(rocksdb::PerfStatsLevel::EnableCount);
+            let mut counters = rocksdb::PerfContext::default();
+            for key in (0..400_000_u64).step_by(40_001) {
+                counters.reset();
+                assert_eq!(database.contains(family, &key.to_be_bytes()).unwrap(), key % 2 == 0);
+                let read = counters.metric(rocksdb::PerfMetric::BlockReadByte);
+                assert!((1..50_000).contains(&read), "{read} bytes for key {key}");
+            }
+        }
+    }
+
+    #[test]
+    fn what_is_read_once_seldom_stays_in_the_cache_and_what_is_in_demand_does() {
         let dir = tempfile::tempdir().unwrap();
-        let settings = StoreOptions {
-            block_cache: 16 * 1024,
-            ..StoreOptions::default()
-        };
-        let database = Database::open(dir.path(), &settings, &Mode::Create).unwrap();
+        let database = Database::open(dir.path(), &StoreOptions::default(), &Mode::Create).unwrap();
         let mut batch = WriteBatch::default();
-        for key in (0..400_000_u64).step_by(2) {
+        for key in 0..10_000_u32 {
             batch.put_cf(database.family(Family::State).unwrap(), key.to_be_bytes(), [7; 100]);
         }
         database.write(batch, Durability::Derived).unwrap();
-        database.compact(Family::State, &[0], &[1]).unwrap();
+        database.flush().unwrap();
 
         rocksdb::perf::set_perf_stats(rocksdb::PerfStatsLevel::EnableCount);
         let mut counters = rocksdb::PerfContext::default();
-        for key in (0..400_000_u64).step_by(40_001) {
+        let mut misses_of_a_hundred = || {
             counters.reset();
-            assert_eq!(
-                database.contains(Family::State, &key.to_be_bytes()).unwrap(),
-                key % 2 == 0
-            );
-            let read = counters.metric(rocksdb::PerfMetric::BlockReadByte);
-            assert!((1..20_000).contains(&read), "{read} bytes for key {key}");
-        }
+            for key in (0..10_000_u32).step_by(100) {
+                database
+                    .get_many(Family::State, &[key.to_be_bytes()], |_, _| Ok(()))
+                    .unwrap();
+            }
+            counters.metric(rocksdb::PerfMetric::BlockReadCount)
+        };
+        let misses: [u64; 100] = std::array::from_fn(|_| misses_of_a_hundred());
+        assert!(matches!(misses, [100.., 90.., .., 0]), "{misses:?}");
     }
 
     #[test]

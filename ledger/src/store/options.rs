@@ -20,7 +20,7 @@ const NEVER_TOO_LARGE: i32 = 1_000_000;
 /// What an operator may set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreOptions {
-    /// Memory for blocks of tables, bytes.
+    /// Memory for blocks of tables, bytes. The filters of the state take about 3 bytes for each key beside it.
     pub block_cache: usize,
     /// Memory for what is not yet in a table, bytes, over all families.
     pub write_buffers: usize,
@@ -78,25 +78,10 @@ pub(super) fn families(options: &StoreOptions) -> Vec<ColumnFamilyDescriptor> {
 
 fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
     let mut settings = Options::default();
-    let mut table = BlockBasedOptions::default();
-    table.set_block_cache(cache);
-    table.set_cache_index_and_filter_blocks(true);
+    let mut table = table(family, cache);
     // Blocks are written once, in order: there is nothing to merge. And a table that rots is then read by nobody but
     // readers, who get the block from a peer; a merge that meets it would end every write for good.
-    let is_log = matches!(family, Family::Headers | Family::Bodies | Family::Journal);
-    settings.set_disable_auto_compactions(is_log);
-    // Every block asks the young tables of these.
-    let is_hot = matches!(family, Family::State | Family::Recent | Family::Places);
-    table.set_pin_l0_filter_and_index_blocks_in_cache(is_hot);
-    if !is_log {
-        // In pieces of 4 KiB. Whole, the filter of a merged table is larger than a shard of the cache, never stays
-        // there, and is read again for every look.
-        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-        table.set_partition_filters(true);
-    }
-    table.set_format_version(6);
-    // For each new key, one block of every table of places is unpacked.
-    table.set_block_size(if family == Family::Places { 2 * KIB } else { 8 * KIB });
+    settings.set_disable_auto_compactions(is_log(family));
     // `db_write_buffer_size` decides when to flush; no single family does so much earlier.
     settings.set_write_buffer_size(options.write_buffers);
     settings.set_level_compaction_dynamic_level_bytes(true);
@@ -129,6 +114,40 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
     settings.set_block_based_table_factory(&table);
     merges(&mut settings, family, options.merge_at);
     settings
+}
+
+const fn is_log(family: Family) -> bool {
+    matches!(family, Family::Headers | Family::Bodies | Family::Journal)
+}
+
+/// How a table is laid out, and what of it stays in memory.
+fn table(family: Family, cache: &Cache) -> BlockBasedOptions {
+    let mut table = BlockBasedOptions::default();
+    table.set_block_cache(cache);
+    table.set_format_version(6);
+    if !is_log(family) {
+        // In pieces. Whole, the index or filter of a merged table is larger than a shard of the cache, never stays
+        // there, and is read again for every look.
+        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    }
+    if matches!(family, Family::State | Family::Places) {
+        // Each key of a block asks the filter of every table, and finding a piece of it in the cache would take many
+        // times as long as asking. So these stay whole, beside the cache: 10 bits for each record.
+        table.set_cache_index_and_filter_blocks(false);
+        // A whole block is unpacked for a single record.
+        table.set_block_size(2 * KIB);
+        // Small blocks make a large index: its keys share their beginnings, so that it stays in the cache.
+        table.set_index_block_restart_interval(8);
+        table.set_metadata_block_size(16 * KIB);
+    } else {
+        table.set_cache_index_and_filter_blocks(true);
+        table.set_partition_filters(!is_log(family));
+        table.set_block_size(8 * KIB);
+    }
+    // Every block asks the young tables of these.
+    let is_hot = matches!(family, Family::State | Family::Recent | Family::Places);
+    table.set_pin_l0_filter_and_index_blocks_in_cache(is_hot);
+    table
 }
 
 /// When tables are merged, and which.
