@@ -1,10 +1,37 @@
-//! Keeps the list of the explorer's files: every file in `explorer/`, with its bytes, becomes a part of the program.
+//! Keeps what goes into the daemon beside its code: the explorer's files, and its allocator for RocksDB.
 
 use std::fmt::Write as _;
 use std::path::Path;
 use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
+    share_allocator();
+    list_explorer()
+}
+
+/// Lets RocksDB allocate where the daemon does, by replacing C++'s `new` and `delete`.
+///
+/// Blocks of the cache and write buffers are made by one thread and freed by another; each of the system's heaps then
+/// grows to its own peak, breaks up, and gets slow. The forms for arrays, with a size and without exceptions call the
+/// two below (ISO C++, `[new.delete]`); those with an alignment stay a pair of their own. RocksDB must not be built
+/// with `ROCKSDB_MALLOC_USABLE_SIZE`, which asks the system about what `new` gave; `librocksdb-sys` does not set it.
+/// Without memory, `new` then aborts as Rust does, instead of throwing.
+fn share_allocator() {
+    let is = |what: &str, value: &str| env::var(format!("CARGO_CFG_TARGET_{what}")).is_ok_and(|is| is == value);
+    println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
+    let built_elsewhere = env::var_os("ROCKSDB_LIB_DIR").is_some();
+    if built_elsewhere || !(is("OS", "linux") && is("ENV", "gnu") && is("POINTER_WIDTH", "64")) {
+        return;
+    }
+    // `operator new(size_t)` and `operator delete(void*)`; exported, so that the C++ library calls them too.
+    for (theirs, ours) in [("_Znwm", "mi_new"), ("_ZdlPv", "mi_free")] {
+        println!("cargo::rustc-link-arg-bins=-Wl,--undefined={ours},--defsym={theirs}={ours}");
+        println!("cargo::rustc-link-arg-bins=-Wl,--export-dynamic-symbol={theirs}");
+    }
+}
+
+/// Every file in `explorer/`, with its bytes, becomes a part of the program.
+fn list_explorer() -> io::Result<()> {
     println!("cargo::rerun-if-changed=explorer");
     let folder = Path::new(&env::var("CARGO_MANIFEST_DIR").map_err(io::Error::other)?).join("explorer");
     let mut names = Vec::new();

@@ -112,7 +112,7 @@ pub const ENGINE_SETTINGS: Settings = Settings {
     window_bytes: 8 * 1024 * 1024,
     uncommitted_bytes: 16 * 1024 * 1024,
     // Decoded and encoded, a block takes some five times its bytes.
-    cache_bytes: 16 * 1024 * 1024,
+    cache_bytes: 8 * 1024 * 1024,
     near_blocks: 100,
 };
 
@@ -120,6 +120,8 @@ pub const ENGINE_SETTINGS: Settings = Settings {
 const _: () = assert!(ENGINE_SETTINGS.append_bytes < (MAX_PEER_FRAME_BYTES - MAX_BLOCK_BYTES - 4096) as u64);
 const _: () = assert!(FORWARD_FRAME_BYTES + MAX_TRANSACTION_BYTES + 4096 < MAX_PEER_FRAME_BYTES);
 const _: () = assert!(ENGINE_SETTINGS.election_min_ms >= 4 * ENGINE_SETTINGS.heartbeat_ms);
+// What is on its way to a follower can be sent again without the disk.
+const _: () = assert!(ENGINE_SETTINGS.cache_bytes >= ENGINE_SETTINGS.window_bytes);
 const _: () = assert!(BLOCK_CUT_BYTES < MAX_BLOCK_BYTES);
 // A voter that was not heard says its signature again after an election timeout; another block would make that useless.
 const _: () = assert!(CERTIFY_AGAIN_MS >= 4 * ENGINE_SETTINGS.election_max_ms);

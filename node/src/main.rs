@@ -10,8 +10,8 @@ use std::process::ExitCode;
 use clap::Parser;
 
 /// A node hands blocks and transactions from thread to thread, and frees them in another order than it made them: with
-/// the system's allocator each transaction takes more and more processor time as the heap breaks up. RocksDB and what
-/// is loaded before the program, as libfaketime in tests, keep the system's: they cannot begin with another.
+/// the system's allocator each transaction takes more and more processor time as the heap breaks up. `build.rs` gives
+/// it to RocksDB too. `malloc` stays: what is loaded before the program, as libfaketime, cannot begin with another.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -275,3 +275,18 @@ fn an_emptied_data_directory_is_not_taken_for_the_old_one() {
     let text = String::from_utf8_lossy(&run().unwrap().stderr).into_owned();
     assert!(text.contains("was emptied"), "{text}");
 }
+
+/// Otherwise a string that RocksDB makes and the C++ library frees would go back to the wrong allocator.
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
+fn the_cpp_library_allocates_where_the_daemon_does() {
+    let program = env!("CARGO_BIN_EXE_quipu-node");
+    let telling = [("LD_BIND_NOW", "1"), ("LD_DEBUG", "bindings")];
+    let output = Command::new(program).arg("--version").envs(telling).output().unwrap();
+    let bindings = String::from_utf8_lossy(&output.stderr);
+    for symbol in ["`_Znwm'", "`_ZdlPv'"] {
+        let mut bound = bindings.lines().filter(|line| line.contains(symbol));
+        let is_ours = bound.any(|line| line.contains("libstdc++") && line.contains(&format!(" to {program} ")));
+        assert_eq!(is_ours, option_env!("ROCKSDB_LIB_DIR").is_none(), "{symbol}");
+    }
+}
