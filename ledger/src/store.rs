@@ -21,6 +21,7 @@ mod near;
 mod options;
 mod paths;
 mod prune;
+mod readers;
 mod reclaim;
 pub mod record;
 mod repair;

@@ -10,6 +10,7 @@ use rocksdb::WriteBatch;
 use super::database::Database;
 use super::error::{RecordDamage, StoreError};
 use super::near::Near;
+use super::readers::Readers;
 use super::record::{self, Family};
 use super::unread::Unread;
 use super::view::RawRecords;
@@ -24,6 +25,7 @@ pub(super) struct Derived {
     batch: WriteBatch,
     /// Where they wait that a verifier reads again; a node has none, for others read its store.
     near: Option<Near>,
+    readers: Readers,
     pub(super) unread: Unread,
 }
 
@@ -32,6 +34,7 @@ pub(super) struct Derived {
 pub(crate) struct Known<'d> {
     pub(super) database: &'d Database,
     pub(super) near: Option<&'d Near>,
+    readers: &'d Readers,
 }
 
 impl Derived {
@@ -42,6 +45,7 @@ impl Derived {
             store: store.clone(),
             batch: WriteBatch::default(),
             near: verifies.then(|| Near::new(beneath)),
+            readers: Readers::default(),
             unread,
         }
     }
@@ -50,6 +54,7 @@ impl Derived {
         Known {
             database: &self.store.0.database,
             near: self.near.as_ref(),
+            readers: &self.readers,
         }
     }
 
@@ -151,14 +156,16 @@ impl<'d> Known<'d> {
     }
 
     /// What `read` makes of the value of each key, in the order of `keys`.
-    pub(super) fn get_many<K: AsRef<[u8]>, T>(
+    pub(super) fn get_many<K: AsRef<[u8]> + Sync, T: Send>(
         &self,
         family: Family,
         keys: &[K],
-        mut read: impl FnMut(&K, Option<&[u8]>) -> Result<T, StoreError>,
+        read: impl Fn(&K, Option<&[u8]>) -> Result<T, StoreError> + Sync,
     ) -> Result<Vec<T>, StoreError> {
         let Some(near) = self.near else {
-            return self.database.get_many(family, keys, read);
+            return self
+                .readers
+                .read(keys, |run| self.database.get_many(family, run, &read));
         };
         let each = keys.iter().map(|key| match near.get(family, key.as_ref()) {
             Some(value) => read(key, value),

@@ -6,11 +6,11 @@
 use quipu_crypto::id::TimeMs;
 
 use super::Store;
-use super::derived::{Derived, Known};
+use super::derived::Derived;
 use super::error::StoreError;
 use super::record::{self, Family};
 use crate::block::Block;
-use crate::execute::{Effects, Remembered, StateView, replay_boundary};
+use crate::execute::{Effects, Remembered, replay_boundary};
 use crate::operation::Version;
 
 impl Store {
@@ -21,7 +21,8 @@ impl Store {
     /// Where the database fails for any of them.
     pub fn were_executed(&self, transactions: &[Remembered]) -> Result<Vec<bool>, StoreError> {
         let database = &self.0.database;
-        let remembered = Known { database, near: None }.seen(transactions)?;
+        let keys: Vec<_> = transactions.iter().map(record::recent_key).collect();
+        let remembered = database.get_many(Family::Recent, &keys, |_, found| Ok(found.is_some()))?;
         // Read after the look, and set before a block is written: it covers whatever was forgotten meanwhile.
         let remembers_after = self.position().remembers_after;
         let was_executed = |(transaction, remembered): (&Remembered, bool)| {
