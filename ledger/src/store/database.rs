@@ -365,7 +365,7 @@ mod tests {
             counters.metric(rocksdb::PerfMetric::BlockReadCount)
         };
         let misses: [u64; 100] = std::array::from_fn(|_| misses_of_a_hundred());
-        assert!(matches!(misses, [100.., 90.., .., 0]), "{misses:?}");
+        assert!(matches!(misses, [(100..), (90..), .., 0]), "{misses:?}");
     }
 
     #[test]

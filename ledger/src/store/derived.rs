@@ -34,7 +34,7 @@ pub(super) struct Derived {
 pub(crate) struct Known<'d> {
     pub(super) database: &'d Database,
     pub(super) near: Option<&'d Near>,
-    readers: &'d Readers,
+    pub(super) readers: &'d Readers,
 }
 
 impl Derived {

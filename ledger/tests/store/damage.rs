@@ -195,7 +195,7 @@ fn a_key_whose_place_in_the_journal_is_lost_is_not_taken_as_new() {
 
     match Executor::open(&open(dir.path())).unwrap().execute(&blocks[3]) {
         Err(StoreError::DamagedRecord { family, error, .. }) => {
-            assert_eq!((family, error), ("places", RecordDamage::Missing))
+            assert_eq!((family, error), ("places", RecordDamage::Missing));
         }
         other => panic!("{other:?}"),
     }

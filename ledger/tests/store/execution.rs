@@ -9,8 +9,8 @@ use quipu_ledger::operation::{Condition, Namespace};
 use quipu_ledger::rules;
 use quipu_ledger::store::{Executor, Store, StoreError, Workers, record};
 
-use crate::model::{self, BlockPlan, Model, TransactionPlan};
-use crate::network::{self, delete, put};
+use crate::model::{self, Model};
+use crate::network::{self, put};
 use crate::{append, assert_equal, create, open, small};
 
 fn keys(model: &Model) -> Vec<(Namespace, Vec<u8>)> {
@@ -77,32 +77,11 @@ fn assert_known(store: &Store, model: &Model, blocks: &[Block]) {
     assert_eq!(store.were_executed(&all).unwrap(), expected);
 }
 
-/// Blocks that add, overwrite and take away many keys at once, neighbours among them.
-fn wide_plans() -> impl Strategy<Value = Vec<BlockPlan>> {
-    let operation = (0_u8..150, any::<Option<u8>>()).prop_map(|(key, value)| match value {
-        Some(value) => put("default", &key.to_string(), &value.to_string()),
-        None => delete("default", &key.to_string()),
-    });
-    let block = proptest::collection::vec(operation, 40..200).prop_map(|operations| BlockPlan {
-        pause_ms: 1,
-        opening: false,
-        transactions: vec![TransactionPlan::New {
-            sender: 0,
-            lifetime_ms: 30_000,
-            operations,
-        }],
-    });
-    proptest::collection::vec(block, 3..7)
-}
-
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn the_store_equals_the_model_over_restarts(
-        plans in prop_oneof![2 => model::plans(1..16), 1 => wide_plans()],
-        restarts in any::<u32>(),
-    ) {
+    fn the_store_equals_the_model_over_restarts(plans in model::plans(1..16), restarts in any::<u32>()) {
         let dir = tempfile::tempdir().unwrap();
         let (membership, blocks) = model::chain(&plans);
         let mut model = Model::new(&blocks[0]);

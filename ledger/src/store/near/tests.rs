@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::super::database::{Database, Mode};
 use super::super::derived::Known;
 use super::super::options::StoreOptions;
+use super::super::readers::Readers;
 use super::{Family, Near, meta};
 
 /// The same, whenever what waits in memory goes down into the database: in order and out of order of keys.
@@ -35,6 +36,7 @@ fn what_was_put_is_known_wherever_it_lies() {
         let known = Known {
             database: &database,
             near: Some(&near),
+            readers: &Readers::default(),
         };
         let keys: Vec<[u8; 4]> = (0..60_u32).map(u32::to_be_bytes).collect();
         for family in [Family::State, Family::Places] {
