@@ -338,8 +338,8 @@ mod tests {
                 assert_eq!(database.contains(family, &key.to_be_bytes()).unwrap(), key % 2 == 0);
                 let read = counters.metric(rocksdb::PerfMetric::BlockReadByte);
                 // A filter that is in memory answers for a missing key.
-                let least = u64::from(key % 2 == 0);
-                assert!((least..50_000).contains(&read), "{read} bytes for key {key}");
+                let least = u64::from(key % 2 == 0 || family != Family::State);
+                assert!((least..20_000).contains(&read), "{read} bytes for key {key}");
             }
         }
     }

@@ -15,7 +15,7 @@ use super::error::{RecordDamage, StoreError};
 use super::near::Near;
 use super::record::{self, Family};
 use super::unread::Left;
-use super::{ReadView, damaged, decoded};
+use super::{ReadView, damaged, decoded, required};
 use crate::execute::Change;
 use crate::journal::{self, Entry, Journal, PIECE, Piece, Place, Places};
 use crate::operation::Version;
@@ -125,7 +125,7 @@ impl Places for Stored<'_> {
     fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<Place>>, StoreError> {
         self.known.get_many(Family::Places, keys, |key, value| {
             // Only keys that have a value are asked for. Taken as new, one would give this node a journal of its own.
-            let value = value.ok_or_else(|| damaged(Family::Places, key.as_bytes(), RecordDamage::Missing))?;
+            let value = required(value, Family::Places, key.as_bytes())?;
             decoded(Family::Places, key.as_bytes(), record::decode_place(value)).map(Some)
         })
     }
