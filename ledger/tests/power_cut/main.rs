@@ -26,6 +26,7 @@ mod check;
 mod damage;
 mod disk;
 mod images;
+mod lines;
 mod lives;
 mod script;
 mod trace;

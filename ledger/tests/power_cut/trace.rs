@@ -10,12 +10,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::disk::{Change, Cut, Disk, FileId, Image, Moment, Naming};
+use crate::lines::{Line, lines};
 
 /// Calls that can change a directory, or what a descriptor stands for.
 const CALLS: &str = "open,openat,openat2,creat,close,dup,dup2,dup3,fcntl,write,pwrite64,writev,pwritev,pwritev2,fsync,\
                      fdatasync,sync_file_range,sync,syncfs,rename,renameat,renameat2,unlink,unlinkat,truncate,\
                      ftruncate,fallocate,link,linkat,symlink,symlinkat,mkdir,mkdirat,rmdir,mmap,copy_file_range,\
-                     sendfile,splice,io_uring_setup,io_setup";
+                     sendfile,splice,io_uring_setup,io_setup,kill";
 
 /// A command that runs `program` and writes what it does into `trace`.
 pub fn traced(program: &Path, trace: &Path) -> Command {
@@ -43,8 +44,6 @@ pub struct Follower<'d> {
     begun: BTreeMap<u32, String>,
     /// What a sync that has begun will save, by thread.
     saving: BTreeMap<u32, (Option<FileId>, usize)>,
-    /// Calls of which nobody knows whether they were carried out.
-    doubtful: Vec<String>,
     events: Vec<Event>,
 }
 
@@ -79,19 +78,16 @@ impl<'d> Follower<'d> {
             descriptors: BTreeMap::new(),
             begun: BTreeMap::new(),
             saving: BTreeMap::new(),
-            doubtful: Vec::new(),
             events: Vec::new(),
         }
     }
 
     /// Reads a whole trace.
     pub fn follow(mut self, trace: &str) -> Outcome<Vec<Event>> {
-        for line in trace.lines() {
-            let shown = || line.chars().take(200).collect::<String>();
-            self.line(line).map_err(|error| format!("{error}: {}", shown()))?;
+        for line in lines(trace)? {
+            self.line(&line).map_err(|error| format!("{error}: {}", line.shown()))?;
         }
-        self.doubtful.extend(std::mem::take(&mut self.begun).into_values());
-        for call in std::mem::take(&mut self.doubtful) {
+        for call in std::mem::take(&mut self.begun).into_values() {
             self.decide(&call)?;
         }
         match self.differences() {
@@ -100,10 +96,9 @@ impl<'d> Follower<'d> {
         }
     }
 
-    /// Carries out a doubtful call where the directory is then more like the real one.
+    /// Carries out a call without an end where the directory is then more like the real one.
     fn decide(&mut self, call: &str) -> Outcome<()> {
         let (before, events, disk) = (self.differences().len(), self.events.len(), self.disk.clone());
-        let call = call.trim_end().trim_end_matches(')');
         let answer = if call.starts_with("write(") || call.starts_with("pwrite64(") {
             call.split(", ").nth(2).unwrap_or_default()
         } else {
@@ -133,25 +128,14 @@ impl<'d> Follower<'d> {
         differ.cloned().collect()
     }
 
-    fn line(&mut self, line: &str) -> Outcome<()> {
-        let (thread, rest) = line.split_once(' ').ok_or("no thread")?;
-        let thread: u32 = thread.parse().map_err(|_| "no thread")?;
-        let rest = rest.trim_start();
-        if rest.starts_with("---") || rest.starts_with("+++") {
-            return Ok(());
+    fn line(&mut self, line: &Line<'_>) -> Outcome<()> {
+        if let Some(begin) = line.begin {
+            self.begins(line.thread, begin)?;
+            self.begun.insert(line.thread, begin.to_owned());
         }
-        if let Some(rest) = rest.strip_prefix("<... ") {
-            let (_, end) = rest.split_once("resumed>").ok_or("resumes nothing")?;
-            let begun = self.begun.remove(&thread).ok_or("resumes what has not begun")?;
-            return self.ended(thread, &format!("{begun}{end}"));
-        }
-        if let Some(begun) = rest.strip_suffix(" <unfinished ...>") {
-            self.begins(thread, begun)?;
-            self.begun.insert(thread, begun.to_owned());
-            return Ok(());
-        }
-        self.begins(thread, rest)?;
-        self.ended(thread, rest)
+        let Some(end) = line.end else { return Ok(()) };
+        let begin = self.begun.remove(&line.thread).ok_or("resumes what has not begun")?;
+        self.ended(line.thread, &format!("{begin}{end}"))
     }
 
     /// What counts from the beginning of a call.
@@ -179,10 +163,6 @@ impl<'d> Follower<'d> {
 
     fn ended(&mut self, thread: u32, text: &str) -> Outcome<()> {
         let saved = self.saving.remove(&thread);
-        if let Some(call) = text.strip_suffix(" = ?") {
-            self.doubtful.push(call.to_owned());
-            return Ok(());
-        }
         let call = parse(text)?;
         if call.answer < 0 {
             return match saved {
@@ -206,7 +186,7 @@ impl<'d> Follower<'d> {
             "ftruncate" => self.resized(&call),
             "fallocate" if call.arguments.get(1) == Some(&"FALLOC_FL_KEEP_SIZE") => Ok(()),
             "fcntl" if !call.arguments.get(1).is_some_and(|what| what.starts_with("F_DUPFD")) => Ok(()),
-            "close" | "sync_file_range" | "mkdir" => Ok(()),
+            "close" | "sync_file_range" | "mkdir" | "kill" => Ok(()),
             "mmap" if !call.arguments.get(3).is_some_and(|how| how.contains("MAP_SHARED")) => Ok(()),
             _ => self.harmless(&call),
         }
