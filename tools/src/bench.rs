@@ -183,6 +183,13 @@ impl Bench {
         }
         let session = Session::open(global, &self.identity)?;
         let plan = Arc::new(self.plan(&session)?);
+        let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        // Before anything is signed: writing many keys takes longer than a transaction lives.
+        if self.workload != Workload::Put {
+            output.note(format_args!("writing {} keys first", plan.space.count));
+            let own = Session::open(global, &self.identity)?;
+            own.run(accounts::prepare(&own.client, &plan, wait))?;
+        }
         output.note(format_args!("making {} steps ready", plan.count));
         let supply = Supply::prepare(&plan)?;
         output.note("measuring the limits of this machine: batch signature checks, synced writes, bare puts");
@@ -190,16 +197,11 @@ impl Bench {
         let directory = directory.unwrap_or_else(std::env::temp_dir);
         let voters = session.genesis.membership().voters().count();
         let limits = limits::measure(&directory, voters, &self.sample(&plan)?)?;
-        let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
         let load = self.load(&session, &plan, supply, wait)?;
         let nodes = nodes(&session);
         let (measured, before, after) = session.run(async {
             // Connects, and lets the client learn who leads.
             session.call(Call::Status, READ_TIMEOUT).await?;
-            if self.workload != Workload::Put {
-                output.note(format_args!("writing {} keys first", plan.space.count));
-                accounts::prepare(&session.client, &plan, wait).await?;
-            }
             output.note(format_args!(
                 "sending for {} with {} clients",
                 self.length(&plan),
