@@ -58,6 +58,9 @@ pub(super) fn database(options: &StoreOptions, log_dir: Option<&Path>) -> Option
     database.set_db_write_buffer_size(options.write_buffers);
     database.set_max_open_files(options.max_open_files);
     database.set_max_background_jobs(2);
+    // Linux then reads ahead where the pages before are in memory: a table that is in demand all over comes back in few
+    // large reads, and of one that is seldom read it still fetches single pages.
+    database.set_advise_random_on_open(false);
     // Writes back table files evenly instead of in one burst that a synced write would wait for.
     database.set_bytes_per_sync(1024 * 1024);
     database.set_keep_log_file_num(4);
@@ -131,7 +134,7 @@ fn table(family: Family, cache: &Cache) -> BlockBasedOptions {
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     }
     if matches!(family, Family::State | Family::Places) {
-        // Each key of a block asks the filter of every table, and finding a piece of it in the cache would take many
+        // Each key that is read asks the filter of every table, and finding a piece of it in the cache would take many
         // times as long as asking. So these stay whole, beside the cache: 10 bits for each record.
         table.set_cache_index_and_filter_blocks(false);
         // A whole block is unpacked for a single record.
@@ -144,7 +147,7 @@ fn table(family: Family, cache: &Cache) -> BlockBasedOptions {
         table.set_partition_filters(!is_log(family));
         table.set_block_size(8 * KIB);
     }
-    // Every block asks the young tables of these.
+    // Every block, or every reader, asks the young tables of these.
     let is_hot = matches!(family, Family::State | Family::Recent | Family::Places);
     table.set_pin_l0_filter_and_index_blocks_in_cache(is_hot);
     table
