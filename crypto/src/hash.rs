@@ -47,7 +47,7 @@ pub enum Context {
     StateElement,
     /// Digest of the lattice accumulator.
     StateDigest,
-    /// A value of the state, as the state journal names it.
+    /// A value of the state, as the state journal and the state digest name it.
     StateValue,
     /// Merkle leaf: an entry of the state journal.
     JournalLeaf,

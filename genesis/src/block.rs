@@ -6,7 +6,7 @@
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, Term};
 use quipu_crypto::merkle::Frontier;
-use quipu_ledger::block::{Block, Body, Executed, HEADER_VERSION, Header, Items, Kind};
+use quipu_ledger::block::{Block, Body, Executed, Header, Items, Kind};
 use quipu_ledger::membership::MembershipRecord;
 use quipu_ledger::rules;
 
@@ -20,7 +20,7 @@ pub(crate) fn zero(genesis: &Genesis) -> Block {
         certificate: None,
     };
     let header = Header {
-        version: HEADER_VERSION,
+        version: genesis.format(),
         network: genesis.network_id(),
         height: Height::ZERO,
         term: Term::ZERO,

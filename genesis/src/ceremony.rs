@@ -11,6 +11,7 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{NetworkId, Slot, TimeMs};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::signature;
+use quipu_ledger::block::HEADER_VERSION;
 use quipu_ledger::membership::{Membership, NamespaceRights, Organisation, Parameters};
 
 use crate::document::{Approval, GenesisDocument, ReadError};
@@ -114,6 +115,7 @@ pub fn assemble(
         parameters,
     };
     GenesisDocument {
+        format: HEADER_VERSION,
         name: name.into(),
         time,
         membership,

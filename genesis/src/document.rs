@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use quipu_crypto::id::{NetworkId, Slot, TimeMs};
 use quipu_crypto::signature::Signature;
+use quipu_ledger::block::HEADER_VERSION;
 use quipu_ledger::membership::Membership;
 
 use crate::fields::{self, Fields};
@@ -17,12 +18,11 @@ use crate::finding::{Collector, Finding, Findings, Place};
 use crate::genesis::Genesis;
 use crate::{entries, rules, text, writer};
 
-/// The only format of the files so far.
-pub const FORMAT: u32 = 1;
-
 /// A genesis file: the definition of a network and the signatures under it. May be incomplete or wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GenesisDocument {
+    /// The format of the chain, for ever: 1 to [`HEADER_VERSION`].
+    pub format: u8,
     /// What the network is called.
     pub name: String,
     /// The time of block 0: no block has an earlier one.
@@ -88,8 +88,8 @@ impl GenesisDocument {
     pub fn parse(text: &str) -> Result<Self, Findings> {
         let mut findings = Collector::default();
         let mut top = Fields::new(Place::top(), fields::parse(text)?, &mut findings);
-        top.format()?;
         let mut document = Self {
+            format: top.format(HEADER_VERSION, "format = 2")?,
             name: top
                 .text("name", "name = \"...\", what the network is called", |name| {
                     Ok(name.to_owned())
@@ -153,6 +153,7 @@ impl GenesisDocument {
     #[must_use]
     pub fn of(genesis: &Genesis) -> Self {
         Self {
+            format: genesis.format(),
             name: genesis.name().to_owned(),
             time: genesis.time(),
             membership: genesis.membership().clone(),

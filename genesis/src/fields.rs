@@ -5,7 +5,6 @@
 
 use toml::{Table, Value};
 
-use crate::document::FORMAT;
 use crate::finding::{Collector, Finding, Findings, Place, Problem};
 
 /// Parses `text` as TOML.
@@ -162,23 +161,20 @@ impl<'a> Fields<'a> {
         texts
     }
 
-    /// The format, which must be the one that is read here.
+    /// The format, from 1 to `latest`; `what` shows that one.
     ///
     /// An unknown one is the only finding of its file: nothing else in it can be judged.
-    pub(crate) fn format(&mut self) -> Result<(), Findings> {
-        match self.take("format", "format = 1") {
-            Some(Value::Integer(number)) if number != i64::from(FORMAT) => {
-                let place = self.place.field("format");
-                return Err(Finding {
-                    place,
-                    problem: Problem::UnknownFormat(number),
-                }
-                .into());
+    pub(crate) fn format(&mut self, latest: u8, what: &'static str) -> Result<u8, Findings> {
+        match self.take("format", what) {
+            Some(Value::Integer(found)) => {
+                let known = u8::try_from(found).ok().filter(|format| (1..=latest).contains(format));
+                let (place, problem) = (self.place.field("format"), Problem::UnknownFormat { found, latest });
+                return known.ok_or_else(|| Finding { place, problem }.into());
             }
-            Some(Value::Integer(_)) | None => {}
-            Some(other) => self.wrong_type("format", &other, "the number 1"),
+            Some(other) => self.wrong_type("format", &other, "a whole number"),
+            None => {}
         }
-        Ok(())
+        Ok(latest)
     }
 
     /// A table that stands once; an empty one where it is missing.

@@ -108,8 +108,13 @@ pub enum Problem {
         message: String,
     },
     /// A format that this program does not know.
-    #[error("is {0}, but this program reads format 1 only; use the version of quipu that wrote the file")]
-    UnknownFormat(i64),
+    #[error("is {found}, but this program reads formats 1 to {latest}; use the version of quipu that wrote the file")]
+    UnknownFormat {
+        /// What the file says.
+        found: i64,
+        /// The last one that is known for such a file.
+        latest: u8,
+    },
     /// A field or table that must be there is not.
     #[error("is missing; add it: {0}")]
     Missing(&'static str),
@@ -217,7 +222,7 @@ impl Problem {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Syntax { .. } => "syntax",
-            Self::UnknownFormat(_) => "unknown_format",
+            Self::UnknownFormat { .. } => "unknown_format",
             Self::Missing(_) => "missing",
             Self::UnknownField(_) => "unknown_field",
             Self::WrongType { .. } => "wrong_type",

@@ -15,9 +15,6 @@ use crate::block;
 use crate::document::GenesisDocument;
 use crate::finding::{Finding, Findings, Place, Problem};
 
-/// The only version of canonical genesis bytes so far.
-const VERSION: u8 = 1;
-
 /// What block 0 has beyond its membership and header, bytes, generously: lengths and variant numbers.
 const BLOCK_MARGIN: usize = 64;
 
@@ -64,11 +61,17 @@ impl Genesis {
             .into());
         }
         Ok(Self(Canonical {
-            version: VERSION,
+            version: document.format,
             name: document.name.clone(),
             time: document.time,
             membership,
         }))
+    }
+
+    /// The format of the chain: the version of all its headers.
+    #[must_use]
+    pub fn format(&self) -> u8 {
+        self.0.version
     }
 
     /// What the network is called.

@@ -16,6 +16,9 @@ use crate::finding::{Collector, Finding, Findings, Place};
 use crate::rules::Rules;
 use crate::{entries, writer};
 
+/// The only format of these files so far.
+pub(crate) const PARTY_FORMAT: u8 = 1;
+
 /// The public half of a node, as `quipu-node init` writes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeFile {
@@ -58,7 +61,7 @@ impl NodeFile {
     pub fn parse(text: &str) -> Result<Self, Findings> {
         let mut findings = Collector::default();
         let mut top = Fields::new(Place::top(), fields::parse(text)?, &mut findings);
-        top.format()?;
+        top.format(PARTY_FORMAT, "format = 1")?;
         let file = Self::identity(&mut top);
         top.finish();
         findings.add_elsewhere(file.check());
@@ -158,7 +161,7 @@ impl OrganisationFile {
     pub fn parse(text: &str) -> Result<Self, Findings> {
         let mut findings = Collector::default();
         let mut top = Fields::new(Place::top(), fields::parse(text)?, &mut findings);
-        top.format()?;
+        top.format(PARTY_FORMAT, "format = 1")?;
         let name = entries::name(&mut top);
         let file = Self {
             key: entries::key(&mut top),

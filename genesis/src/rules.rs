@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_crypto::key::PublicKey;
+use quipu_ledger::block::{HEADER_VERSION, HEADER_VERSIONS};
 use quipu_ledger::limits::{MAX_LIFETIME_RANGE_MS, MAX_MEMBERS, MAX_NODES};
 use quipu_ledger::membership::{Grant, Member, NamespaceRights, Node, NodeRole, Organisation, Parameters};
 
@@ -19,6 +20,11 @@ use crate::text;
 pub(crate) fn check(document: &GenesisDocument) -> Vec<Finding> {
     let membership = &document.membership;
     let mut rules = Rules::default();
+    if !HEADER_VERSIONS.contains(&document.format) {
+        let (found, latest) = (document.format.into(), HEADER_VERSION);
+        let problem = Problem::UnknownFormat { found, latest };
+        rules.findings.push(Place::top().field("format"), problem);
+    }
     rules.name(&Place::top(), &document.name);
     let time = document.time.get();
     if !(1..=MAX_TIME_MS).contains(&time) {

@@ -8,8 +8,8 @@ use std::fmt::{Display, Write};
 use quipu_ledger::membership::{Member, Node, NodeRole, Parameters};
 use toml::Value;
 
-use crate::document::{FORMAT, GenesisDocument};
-use crate::parties::{NodeFile, OrganisationFile};
+use crate::document::GenesisDocument;
+use crate::parties::{NodeFile, OrganisationFile, PARTY_FORMAT};
 use crate::text;
 
 const GENESIS: &str = "\
@@ -33,9 +33,9 @@ const NODE: &str = "\
 struct Writer(String);
 
 impl Writer {
-    fn new(comment: &str) -> Self {
+    fn new(comment: &str, format: u8) -> Self {
         let mut writer = Self(comment.to_owned());
-        writer.plain("format", FORMAT);
+        writer.plain("format", format);
         writer
     }
 
@@ -118,7 +118,7 @@ impl Writer {
 
 /// A genesis file.
 pub(crate) fn genesis(document: &GenesisDocument) -> String {
-    let mut writer = Writer::new(GENESIS);
+    let mut writer = Writer::new(GENESIS, document.format);
     writer.text("name", &document.name);
     writer.text("time", text::write_time(document.time));
     writer.parameters(&document.membership.parameters);
@@ -157,7 +157,7 @@ pub(crate) fn genesis(document: &GenesisDocument) -> String {
 
 /// An organisation file.
 pub(crate) fn organisation(file: &OrganisationFile) -> String {
-    let mut writer = Writer::new(ORGANISATION);
+    let mut writer = Writer::new(ORGANISATION, PARTY_FORMAT);
     writer.text("name", &file.name);
     writer.text("key", file.key);
     for member in &file.members {
@@ -173,7 +173,7 @@ pub(crate) fn organisation(file: &OrganisationFile) -> String {
 
 /// A node file.
 pub(crate) fn node(file: &NodeFile) -> String {
-    let mut writer = Writer::new(NODE);
+    let mut writer = Writer::new(NODE, PARTY_FORMAT);
     writer.node_identity(file);
     writer.0
 }

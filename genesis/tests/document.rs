@@ -51,7 +51,7 @@ fn an_empty_file_says_everything_that_is_missing() {
     check(
         "",
         r#"
-top of the file, format: is missing; add it: format = 1
+top of the file, format: is missing; add it: format = 2
 top of the file, name: is missing; add it: name = "...", what the network is called
 top of the file, time: is missing; add it: time = "2026-11-23T12:00:00Z"
 top of the file, parameters: is missing; add it: [parameters] with max_lifetime, certificates, approvals, state_proofs
@@ -87,8 +87,8 @@ fn what_is_not_toml_names_line_and_column() {
 #[test]
 fn a_file_of_a_later_format_is_refused_for_that_alone() {
     check(
-        "format = 2\nshape = \"unheard of\"",
-        "top of the file, format: is 2, but this program reads format 1 only; \
+        "format = 3\nshape = \"unheard of\"",
+        "top of the file, format: is 3, but this program reads formats 1 to 2; \
          use the version of quipu that wrote the file",
     );
 }

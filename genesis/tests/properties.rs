@@ -236,6 +236,7 @@ fn other_value(field: &str, old: &str) -> String {
         "approvals" => "3".to_owned(),
         "slot" => "77".to_owned(),
         "time" => "\"2026-11-23T12:00:00.001Z\"".to_owned(),
+        "format" => "1".to_owned(),
         "key" => format!("\"{}\"", public(99)),
         "incarnation" => format!("\"{}\"", "99".repeat(16)),
         "address" => "\"10.0.0.1:1\"".to_owned(),
@@ -267,9 +268,6 @@ fn every_single_field_enters_the_network_id() {
         let Some((field, old)) = line.split_once(" = ").filter(|(field, _)| !field.starts_with('#')) else {
             continue;
         };
-        if field == "format" {
-            continue;
-        }
         let new = format!("{field} = {}", other_value(field, old));
         let mut edited = lines.clone();
         edited[at] = &new;
@@ -286,7 +284,7 @@ fn every_single_field_enters_the_network_id() {
     }
     // The three organisations that members and nodes refer to.
     assert_eq!(unsound, ["\"acme\"", "\"borealis\"", "\"cusco\""]);
-    assert_eq!(edits, 2 + 4 + 5 * 2 + 3 * 4 + 2 * 2 + 4 * 7);
+    assert_eq!(edits, 3 + 4 + 5 * 2 + 3 * 4 + 2 * 2 + 4 * 7);
 }
 
 fn with_idle_organisation(mut document: GenesisDocument, name: &str) -> GenesisDocument {

@@ -28,7 +28,7 @@ use quipu_ledger::block::{Block, Body};
 use quipu_ledger::execute::{self, Progress, Remembered, StateView};
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
 use quipu_ledger::rules::ChainTip;
-use quipu_ledger::state::{StateKey, StoredValue};
+use quipu_ledger::state::{Digesting, Held, StateKey, StoredValue};
 use quipu_ledger::store::Workers;
 
 /// How keys are chosen.
@@ -61,8 +61,9 @@ struct Maps {
 impl StateView for Maps {
     type Error = Infallible;
 
-    fn values(&self, keys: &[StateKey]) -> Result<Vec<Option<StoredValue>>, Infallible> {
-        Ok(keys.iter().map(|key| self.state.get(key).cloned()).collect())
+    fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, Infallible> {
+        let held = |key| self.state.get(key).map(|stored| digesting.held(stored.clone()));
+        Ok(keys.iter().map(held).collect())
     }
 
     fn seen(&self, ids: &[Remembered]) -> Result<Vec<bool>, Infallible> {

@@ -22,7 +22,7 @@ use crate::limits::{
 use crate::membership::{Membership, MembershipRecord};
 use crate::transaction::SignedTransaction;
 use crate::vote::SignatureEntry;
-pub use header::{Executed, HEADER_VERSION, Header, Kind};
+pub use header::{Executed, HEADER_VERSION, HEADER_VERSIONS, Header, Kind};
 
 /// What a block contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -270,7 +270,7 @@ impl Block {
         body: Body,
         body_bytes: Vec<u8>,
     ) -> Result<Self, BlockError> {
-        if header.version != HEADER_VERSION {
+        if !HEADER_VERSIONS.contains(&header.version) {
             return Err(BlockError::UnknownVersion(header.version));
         }
         if header.kind != body.items.kind() {

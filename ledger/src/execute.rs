@@ -25,7 +25,7 @@ use crate::limits::REPLAY_PURGE_STEP_MS;
 use crate::membership::Membership;
 use crate::operation::Operation;
 use crate::result::{BlockResults, Reason, TransactionResult};
-use crate::state::{StateKey, StoredRef, StoredValue};
+use crate::state::{Digesting, Held, StateKey, StoredRef};
 use crate::transaction::{SignedTransaction, TransactionBody};
 pub use crew::{Alone, Crew};
 use run::{Plan, Ran, Slot};
@@ -35,11 +35,11 @@ pub trait StateView {
     /// Why it could not be read.
     type Error;
 
-    /// The value of each of `keys`, in order.
+    /// What each of `keys` holds, in order.
     ///
     /// # Errors
     /// Where the state cannot be read.
-    fn values(&self, keys: &[StateKey]) -> Result<Vec<Option<StoredValue>>, Self::Error>;
+    fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, Self::Error>;
 
     /// Whether each of `ids` is in the replay memory, in order.
     ///
@@ -91,7 +91,7 @@ pub struct Change<'b> {
     /// Which.
     pub key: StateKey,
     /// What it held before the block.
-    pub before: Option<StoredValue>,
+    pub before: Option<Held>,
     /// What it holds now; nothing before and after where what was not there was deleted.
     pub after: Option<StoredRef<'b>>,
     /// One for each transaction that wrote it, in order: its history.
@@ -210,15 +210,16 @@ where
 {
     let ids: Vec<Remembered> = block.transactions().iter().map(Remembered::of).collect();
     let (keys, operands) = run::keys(block);
+    let digesting = block.header().digesting();
     if crew.worth(keys.len(), operands.len()) {
         return crew.enter(|| {
-            let (values, seen) = crew::load(crew, view, &keys, &ids)?;
+            let (values, seen) = crew::load(crew, view, digesting, &keys, &ids)?;
             let plan = Plan::new(block, membership, operands, &ids, &seen);
             let ran = crew::run(crew, &plan, Slot::all(keys, values));
             Ok(effects(plan, ran))
         });
     }
-    let (values, seen) = (view.values(&keys)?, view.seen(&ids)?);
+    let (values, seen) = (view.values(&keys, digesting)?, view.seen(&ids)?);
     let plan = Plan::new(block, membership, operands, &ids, &seen);
     let ran = in_order(&plan, Slot::all(keys, values));
     Ok(effects(plan, ran))
@@ -234,7 +235,7 @@ fn in_order<'b>(plan: &Plan<'b>, mut slots: Vec<Slot<'b>>) -> Ran<'b> {
     let settled = settled.collect();
     let mut difference = LatticeHash::new();
     for slot in &slots {
-        slot.account(&mut difference);
+        slot.account(plan.digesting, &mut difference);
     }
     Ran {
         settled,

@@ -103,9 +103,3 @@ impl Entry {
         merkle::leaf(Context::JournalLeaf, bytes)
     }
 }
-
-/// A value as entries name it.
-#[must_use]
-pub fn value_hash(value: &[u8]) -> Hash {
-    Hash::of(Context::StateValue, &[value])
-}

@@ -29,12 +29,12 @@ pub use past::PastPage;
 
 use crate::block::Block;
 use crate::codec::{self, DecodeError};
-use crate::journal::{Entry, PIECE, Piece, state_root, value_hash};
+use crate::journal::{Entry, PIECE, Piece, state_root};
 use crate::limits::{MAX_PROOF_BYTES, MAX_PROOF_ENTRIES};
 use crate::operation::{Namespace, Version};
 use crate::receipt::{Certification, Certified, Demands, ReceiptFault};
 use crate::shown::in_line;
-use crate::state::{self, StateKey, namespace_prefix};
+use crate::state::{self, StateKey, namespace_prefix, value_hash};
 
 /// The version of state proofs. Receipts have other numbers, so neither passes for the other. Those of version 128 had
 /// every membership block in them, and are not read any more.

@@ -24,7 +24,7 @@ pub use fault::Fault;
 pub use headers::{ProposerClaims, check_proposer};
 pub use recovery::RecoveryFault;
 
-use crate::block::{Block, BlockError, Body, Executed, HEADER_VERSION, Header, Items, Kind};
+use crate::block::{Block, BlockError, Body, Executed, Header, Items, Kind};
 use crate::certificate::{self, Certificate};
 use crate::limits::{MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS};
 use crate::membership::{Membership, MembershipRecord};
@@ -138,7 +138,7 @@ impl ChainTip {
             return Err(Fault::WrongGenesis("membership record"));
         };
         let expected = Header {
-            version: HEADER_VERSION,
+            version: header.version,
             network: header.network,
             height: Height::ZERO,
             term: Term::ZERO,
@@ -239,7 +239,7 @@ impl ChainTip {
         let height = self.header.height.next();
         let kind = body.items.kind();
         Header {
-            version: HEADER_VERSION,
+            version: self.header.version,
             network: self.header.network,
             height,
             term,
@@ -330,7 +330,7 @@ impl ChainTip {
     }
 
     fn check_place(&self, header: &Header) -> Result<(), Fault> {
-        if header.version != HEADER_VERSION {
+        if header.version != self.header.version {
             return Err(Fault::WrongVersion(header.version));
         }
         if header.network != self.header.network {

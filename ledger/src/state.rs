@@ -1,13 +1,15 @@
 //! Keeps the words for the world state: keys, stored values, and the element that stands for each under the digest.
 //!
-//! Invariant: the state digest is the lattice sum of [`element`] over all keys that have a value, and of nothing else.
+//! Invariant: the state digest is the lattice sum of [`Digesting::element`] over all keys with a value, of no other.
 //! Leaves changing it to `execute`, and storing it to `store`.
 
+use std::borrow::Cow;
 use std::fmt;
 
-use quipu_crypto::lattice::LatticeHash;
+use quipu_crypto::hash::{Context, Hash};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_bytes::Bytes;
 
 use crate::codec::{self, DecodeError};
 use crate::limits::{MAX_KEY_BYTES, MAX_NAMESPACE_BYTES};
@@ -155,38 +157,66 @@ pub struct Entry {
     pub version: Version,
 }
 
-/// What stands for a key and its value under the state digest: the encoding of (namespace, key, value, version).
+/// The hash of a value, as the state journal has it.
 #[must_use]
-pub fn element(key: &StateKey, stored: StoredRef<'_>) -> Vec<u8> {
-    #[derive(Serialize)]
-    struct Element<'e> {
-        namespace: &'e str,
-        #[serde(with = "serde_bytes")]
-        key: &'e [u8],
-        #[serde(with = "serde_bytes")]
-        value: &'e [u8],
-        version: Version,
-    }
-    let element = Element {
-        namespace: key.namespace(),
-        key: key.key(),
-        value: stored.value,
-        version: stored.version,
-    };
-    // Three lengths and a version take at most 24 bytes.
-    let length = key.0.len().saturating_add(stored.value.len()).saturating_add(24);
-    codec::encode_sized(&element, length)
+pub fn value_hash(value: &[u8]) -> Hash {
+    Hash::of(Context::StateValue, &[value])
 }
 
-/// Takes what `key` held out of the accumulator and puts in what it holds now.
-pub fn account(lattice: &mut LatticeHash, key: &StateKey, before: Option<StoredRef<'_>>, after: Option<StoredRef<'_>>) {
-    if before == after {
-        return;
+/// What stands in for a value under the state digest. A network keeps the way that it was founded with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Digesting {
+    /// The value itself, in format 1: to overwrite it, a node must read it.
+    Values,
+    /// [`value_hash`], from format 2 on. Where the journal is kept, execution finds that there, and reads no value.
+    Hashes,
+}
+
+/// All that execution knows of what a key holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Held {
+    /// Who wrote it.
+    pub version: Version,
+    /// [`Digesting::stand_in`] of the value.
+    pub stand_in: Vec<u8>,
+}
+
+impl Digesting {
+    /// What stands in for a value. Two values are equal where that is.
+    #[must_use]
+    pub fn stand_in<'v>(self, value: impl Into<Cow<'v, [u8]>>) -> Cow<'v, [u8]> {
+        match self {
+            Self::Values => value.into(),
+            Self::Hashes => Cow::Owned(value_hash(&value.into()).as_bytes().to_vec()),
+        }
     }
-    if let Some(stored) = before {
-        lattice.remove_element(&element(key, stored));
+
+    /// A stored value as execution knows it.
+    #[must_use]
+    pub fn held(self, stored: StoredValue) -> Held {
+        Held {
+            version: stored.version,
+            stand_in: self.stand_in(stored.value).into_owned(),
+        }
     }
-    if let Some(stored) = after {
-        lattice.add_element(&element(key, stored));
+
+    /// A key and its value under the state digest: the encoding of (namespace, key, stand-in, version).
+    #[must_use]
+    pub fn element(self, key: &StateKey, stored: StoredRef<'_>) -> Vec<u8> {
+        element(key, &self.stand_in(stored.value), stored.version)
     }
+}
+
+impl Held {
+    /// [`Digesting::element`] of the value itself.
+    #[must_use]
+    pub fn element(&self, key: &StateKey) -> Vec<u8> {
+        element(key, &self.stand_in, self.version)
+    }
+}
+
+fn element(key: &StateKey, stand_in: &[u8], version: Version) -> Vec<u8> {
+    let element = (key.namespace(), Bytes::new(key.key()), Bytes::new(stand_in), version);
+    // Three lengths and a version take at most 24 bytes.
+    codec::encode_sized(&element, key.0.len().saturating_add(stand_in.len()).saturating_add(24))
 }

@@ -7,6 +7,7 @@
 
 mod arrival;
 mod bare;
+mod before;
 mod checkpoint;
 mod database;
 mod derived;

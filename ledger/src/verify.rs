@@ -12,6 +12,7 @@ mod blocks;
 mod claims;
 mod copy;
 mod counted;
+mod digest;
 mod flow;
 mod image;
 mod partial;

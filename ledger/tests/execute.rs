@@ -21,8 +21,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn random_chains_come_out_as_in_the_naive_model(plans in model::plans(1..14)) {
-        let (membership, blocks) = model::chain(&plans);
+    fn random_chains_come_out_as_in_the_naive_model(plans in model::plans(1..14), format in 1_u8..=2) {
+        let (membership, blocks) = model::chain_in(format, network::membership(1), &plans);
         let mut model = Model::new(&blocks[0]);
         let mut maps = Maps::default();
         let mut progress = Progress::genesis();

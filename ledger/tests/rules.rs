@@ -60,6 +60,17 @@ fn a_chain_of_two_terms_is_accepted() {
 }
 
 #[test]
+fn a_chain_keeps_the_format_of_its_genesis() {
+    for (format, other) in [(1, 2), (2, 1)] {
+        let tip = ChainTip::genesis(&genesis_in(format, 1, membership(3))).unwrap();
+        let tip = tip.check(&opening(&tip, Term(1), 0, &[0, 2])).unwrap();
+        assert_eq!(tip.header().version, format);
+        let code = refused(&tip, transactions_of(Vec::new()), |header| header.version = other);
+        assert_eq!(code, "wrong_version");
+    }
+}
+
+#[test]
 fn a_restored_tip_judges_as_the_one_that_grew() {
     let block_0 = genesis(1, membership(3));
     let tip = opened();

@@ -34,12 +34,13 @@ use quipu_ledger::receipt::{Demands, Reach};
 use quipu_ledger::recovery::{RECOVERY_LEAP, RecoveryRequest, SignedRecovery};
 use quipu_ledger::result::{Outcome, Reason, TransactionResult};
 use quipu_ledger::rules::{self, ChainTip};
-use quipu_ledger::state::{StateKey, element};
+use quipu_ledger::state::{Digesting, StateKey};
 use quipu_ledger::store::record::{
     Family, PromiseRecord, SignedRecord, VoteRecord, decode_results_record, decode_state_value,
 };
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
+use quipu_ledger::verify::{self, VerifyOptions};
 use quipu_ledger::vote::{EngineId, VoteStatement};
 use serde_json::{Value, json};
 
@@ -504,7 +505,7 @@ fn execution(blocks: &[Block], store: &Store) -> Value {
         .unwrap()
         .map(|record| record.unwrap())
         .map(|(key, value)| {
-            hex(element(
+            hex(Digesting::Hashes.element(
                 &StateKey::from_bytes(&key).unwrap(),
                 decode_state_value(&value).unwrap().as_ref(),
             ))
@@ -573,7 +574,7 @@ fn the_vectors_are_what_the_code_makes() {
     let outcomes = decode_results_record(&records_at(&store, Height(2))).unwrap().outcomes;
     assert_eq!(outcomes[2], Outcome::Failed(Reason::RequirementFailed { operation: 0 }));
     let vectors = json!({
-        "format": 1,
+        "format": 2,
         "about": "Examples for FORMAT.md. Bytes in hex; keys are Ed25519 keys whose seeds are 32 equal bytes.",
         "hashes": hashes(),
         "keys": keys(),
@@ -630,6 +631,29 @@ fn an_independent_verifier_agrees() {
     )
     .unwrap();
     assert!(!python::verify_vectors(changed.path()).status.success());
+}
+
+/// The blocks that were the vectors of format 1. They are never made anew: chains of that format stay true for ever.
+#[test]
+fn a_chain_of_format_1_comes_to_what_it_always_did() {
+    let decode = |line| Block::decode(&hex::decode(line).unwrap()).unwrap();
+    let blocks: Vec<Block> = include_str!("format_1.hex").lines().map(decode).collect();
+    let dir = tempfile::tempdir().unwrap();
+    let network = blocks[0].header().network;
+    let store = Store::create(dir.path(), network, &blocks[0], Incarnation([0; 16])).unwrap();
+    let mut executor = Executor::open(&store).unwrap();
+    for block in &blocks[1..] {
+        store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
+        executor.execute(block).unwrap();
+    }
+    let digest = "bd91862db2fad5f65bed3c517c2e06776921a197dcee9f0e9a9e85e236cfda32";
+    assert_eq!(executor.executed().state_digest.to_string(), digest);
+    drop(executor);
+    store.flush().unwrap();
+    drop(store);
+    let report = verify::run(dir.path(), &blocks[0], VerifyOptions::default(), &mut |_| ()).unwrap();
+    assert_eq!(report.findings, []);
+    assert!(!python::is_there() || python::first_false_block(&blocks).is_none());
 }
 
 #[test]

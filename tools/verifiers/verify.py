@@ -178,6 +178,7 @@ u64 = Kind(lambda source: source.varint(64), varint)
 boolean = only(u8, lambda byte: byte <= 1, "a bool")
 version1 = only(u8, lambda version: version == 1, "a version")
 version2 = only(u8, lambda version: version == 2, "a version")
+chain_format = only(u8, lambda version: version in (1, 2), "a version")
 blob = Kind(lambda source: source.take(source.varint(64)), lambda data: varint(len(data)) + data)
 text = Kind(read_text, lambda string: blob.write(string.encode()))
 nonce16, hash32, key32, signature64 = fixed(16), fixed(32), fixed(32), fixed(64)
@@ -487,7 +488,7 @@ def check_form(membership):
 
 Executed = structure(height=u64, state_digest=hash32, results_chain=hash32, state_root=hash32)
 Header = structure(
-    version=version1,
+    version=chain_format,
     network=hash32,
     height=u64,
     term=u64,
@@ -572,7 +573,7 @@ def read_block(data):
 
 # --- Section 8: genesis ---------------------------------------------------------------------------------------------
 
-Genesis = structure(version=version1, name=text, time=u64, membership=Membership)
+Genesis = structure(version=chain_format, name=text, time=u64, membership=Membership)
 UNITS = {"ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 
@@ -626,11 +627,12 @@ def read_membership(table):
 def read_genesis(data):
     """The name of the network, and block 0 as it travels, by a genesis file that every organisation has signed."""
     table = tomllib.loads(data.decode())
-    expect(table.pop("format") == 1, "its format is unknown")
+    version = table.pop("format")
+    expect(type(version) is int and version in (1, 2), "its format is unknown")
     approvals = [fields(entry, "organisation", "network", "signature") for entry in table.pop("approval", [])]
     unknown = table.keys() - {"name", "time", "parameters", "organisation", "member", "namespace", "node"}
     expect(not unknown, f"it has unknown fields: {', '.join(unknown)}")
-    canonical = encode(Genesis, (1, table["name"], read_time(table["time"]), read_membership(table)))
+    canonical = encode(Genesis, (version, table["name"], read_time(table["time"]), read_membership(table)))
     genesis, network = decode(Genesis, canonical), H("network", canonical)
     check_form(genesis.membership)
     for name, key in genesis.membership.organisations:
@@ -643,8 +645,9 @@ def read_genesis(data):
 def block_zero(network, genesis):
     record = "genesis", (genesis.membership,)
     body_root = bind("body root", 1, merkle_root(item_leaves("membership", record)))
-    executed, root = State().quadruple(0), chain_root(NO_BLOCKS)
-    header = 1, network, 0, 0, ZERO, "membership", body_root, 1, 0, genesis.time, 0, executed, ZERO, root
+    executed, root = State(genesis.version).quadruple(0), chain_root(NO_BLOCKS)
+    place = genesis.version, network, 0, 0, ZERO
+    header = *place, "membership", body_root, 1, 0, genesis.time, 0, executed, ZERO, root
     return encode(TravellingBlock, (encode(Header, header), None, encode(Body, (("membership", record), None))))
 
 
@@ -660,7 +663,7 @@ Reason = enum(
 )
 Outcome = enum(applied=nothing, failed=Reason)
 TransactionResult = structure(id=hash32, outcome=Outcome)
-Element = structure(namespace=text, key=blob, value=blob, version=Version)
+Element = structure(namespace=text, key=blob, stand_in=blob, version=Version)
 
 # An accumulator is 1024 numbers of 16 bits. Python adds them all at once if there is room for carries between them. So
 # those at even places are kept in one great number, those at odd ones in another, and each has 32 bits there.
@@ -676,8 +679,9 @@ class State:
     """What follows from the blocks so far: values with their versions, the replay memory, the results chain, the state
     journal."""
 
-    def __init__(self):
-        """After block 0."""
+    def __init__(self, version):
+        """After block 0 of a chain of that format."""
+        self.version = version
         self.journal, self.state_root = Journal(), ZERO
         self.written = {}  # by the block that is executed
         self.entries = {}
@@ -741,14 +745,18 @@ class State:
     def replace(self, place, entry):
         """Puts `entry` in the place of what is there; None for nothing."""
         if place in self.entries:
-            even, odd = lanes(place, self.entries.pop(place))
+            even, odd = lanes(self.element(place, self.entries.pop(place)))
             self.even = self.even + CARRIES - even & LOWER_HALVES
             self.odd = self.odd + CARRIES - odd & LOWER_HALVES
         if entry is not None:
-            even, odd = lanes(place, entry)
+            even, odd = lanes(self.element(place, entry))
             self.even = self.even + even & LOWER_HALVES
             self.odd = self.odd + odd & LOWER_HALVES
             self.entries[place] = entry
+
+    def element(self, place, entry):
+        value, version = entry
+        return encode(Element, (*place, value if self.version == 1 else H("state value", value), version))
 
     def accumulator(self):
         return (self.even | self.odd << 16).to_bytes(2048, "little")
@@ -758,9 +766,8 @@ class State:
         return height, H("state digest", self.accumulator()), self.results_chain, self.state_root
 
 
-def lanes(place, entry):
-    """The 1024 numbers of an entry: those at even places, and those at odd ones."""
-    element = encode(Element, (*place, *entry))
+def lanes(element):
+    """The 1024 numbers of an element: those at even places, and those at odd ones."""
     expanded = blake3(element, derive_key_context="quipu v1 state element").digest(length=2048)
     number = int.from_bytes(expanded, "little")
     return number & LOWER_HALVES, number >> 16 & LOWER_HALVES
@@ -860,6 +867,7 @@ def check_next(block, parent, in_force, frontier):
     """Rules 2 to 5 and 7 to 9: whether `block` may follow on `parent`, a header with its hash. `in_force` is the
     membership block in force there, `frontier` is over all blocks up to there."""
     header, before = block.header, parent.header
+    expect(header.version == before.version, "it is of another format than the chain")
     expect(header.network == before.network, "it is of another network")
     expect(header.height == before.height + 1, "its height does not follow")
     expect(header.previous == parent.hash, "it names another block before it")
@@ -984,7 +992,7 @@ class Chain:
         self.headers = []  # encoded, for certificates to come
         self.memberships = {}  # the membership blocks by height
         self.frontier = NO_BLOCKS
-        self.state = State()
+        self.state = State(zero.header.version)
         self.executed = {}  # quadruples by height, from the last one on that a header has named
         self.certificate = None  # the one of the highest block
         self.transactions = 0

@@ -64,7 +64,10 @@ pub(crate) fn unsigned() -> GenesisDocument {
 
 /// The same, signed by all.
 pub(crate) fn signed() -> GenesisDocument {
-    let mut document = unsigned();
+    signed_by_all(unsigned())
+}
+
+pub(crate) fn signed_by_all(mut document: GenesisDocument) -> GenesisDocument {
     for (number, name) in [(1, "acme"), (2, "borealis"), (3, "cusco")] {
         sign(&mut document, name, &secret(number)).unwrap();
     }

@@ -1,5 +1,7 @@
 //! Keeps what a block's hash commits to: its place in the chain, its body, and what was executed below it.
 
+use std::ops::RangeInclusive;
+
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs};
 use quipu_crypto::lattice::LatticeHash;
@@ -7,9 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec;
 use crate::result;
+use crate::state::Digesting;
 
-/// The only version of headers so far.
-pub const HEADER_VERSION: u8 = 1;
+/// The format of a network that is founded now. Its genesis and all of its headers have this version.
+pub const HEADER_VERSION: u8 = 2;
+/// The formats that are known here. They differ in [`Header::digesting`] alone.
+pub const HEADER_VERSIONS: RangeInclusive<u8> = 1..=HEADER_VERSION;
 
 /// What a block is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,7 +62,7 @@ impl Executed {
 /// Everything that a block's hash commits to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// [`HEADER_VERSION`].
+    /// One of [`HEADER_VERSIONS`], the same along the chain.
     pub version: u8,
     /// The network.
     pub network: NetworkId,
@@ -92,6 +97,15 @@ impl Header {
     #[must_use]
     pub fn hash(&self) -> Hash {
         Hash::of(Context::Header, &[&codec::encode(self)])
+    }
+
+    /// What stands in for a value under the state digest of this chain.
+    #[must_use]
+    pub const fn digesting(&self) -> Digesting {
+        match self.version {
+            1 => Digesting::Values,
+            _ => Digesting::Hashes,
+        }
     }
 
     /// Whether its block has transactions: no other one can change the state.

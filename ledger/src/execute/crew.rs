@@ -13,7 +13,7 @@ use super::locks::Locks;
 use super::run::{Plan, Ran, Slot, Slots};
 use super::sync::{AtomicUsize, Ordering};
 use super::{Remembered, StateView};
-use crate::state::{StateKey, StoredValue};
+use crate::state::{Digesting, Held, StateKey};
 
 /// Those who execute a block together.
 pub trait Crew: Sync {
@@ -56,10 +56,16 @@ enum Piece<V, S> {
 }
 
 /// The value of each of `keys`, and whether each of `ids` was seen.
-pub(super) type Loaded = (Vec<Option<StoredValue>>, Vec<bool>);
+pub(super) type Loaded = (Vec<Option<Held>>, Vec<bool>);
 
 /// Asks a view for what a block names, piece by piece.
-pub(super) fn load<V>(crew: &impl Crew, view: &V, keys: &[StateKey], ids: &[Remembered]) -> Result<Loaded, V::Error>
+pub(super) fn load<V>(
+    crew: &impl Crew,
+    view: &V,
+    digesting: Digesting,
+    keys: &[StateKey],
+    ids: &[Remembered],
+) -> Result<Loaded, V::Error>
 where
     V: StateView + Sync,
     V::Error: Send,
@@ -67,7 +73,7 @@ where
     let values = keys.chunks(LOAD).map(Piece::Values);
     let pieces: Vec<_> = values.chain(ids.chunks(LOAD).map(Piece::Seen)).collect();
     let answers = spread(crew, &pieces, |piece| match piece {
-        Piece::Values(keys) => view.values(keys).map(Piece::Values),
+        Piece::Values(keys) => view.values(keys, digesting).map(Piece::Values),
         Piece::Seen(ids) => view.seen(ids).map(Piece::Seen),
     });
     let mut loaded = (Vec::with_capacity(keys.len()), Vec::with_capacity(ids.len()));
@@ -115,7 +121,9 @@ pub(super) fn run<'b>(crew: &impl Crew, plan: &Plan<'b>, slots: Vec<Slot<'b>>) -
             }
         };
         let last = |slot: usize| {
-            slots.as_slice().visit(slot, |slot| slot.account(&mut difference));
+            slots
+                .as_slice()
+                .visit(slot, |slot| slot.account(plan.digesting, &mut difference));
         };
         locks.work(run, last);
         let mut done = locked(&done);

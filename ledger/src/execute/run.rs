@@ -17,13 +17,13 @@ use crate::block::Block;
 use crate::membership::Membership;
 use crate::operation::{Condition, Operation, Version};
 use crate::result::{Outcome, Reason, TransactionResult};
-use crate::state::{self, StateKey, StoredRef, StoredValue};
+use crate::state::{Digesting, Held, StateKey, StoredRef};
 use crate::transaction::SignedTransaction;
 
 /// A key that the block names, while the block runs.
 pub(super) struct Slot<'b> {
     pub(super) key: StateKey,
-    pub(super) before: Option<StoredValue>,
+    pub(super) before: Option<Held>,
     /// What the last of `written` left.
     pub(super) now: Option<StoredRef<'b>>,
     pub(super) written: Vec<Written>,
@@ -31,7 +31,7 @@ pub(super) struct Slot<'b> {
 
 impl Slot<'_> {
     /// Those of `keys`, with the value of each.
-    pub(super) fn all(keys: Vec<StateKey>, values: Vec<Option<StoredValue>>) -> Vec<Self> {
+    pub(super) fn all(keys: Vec<StateKey>, values: Vec<Option<Held>>) -> Vec<Self> {
         let slots = keys.into_iter().zip(values);
         let slot = |(key, before)| Self {
             key,
@@ -42,20 +42,34 @@ impl Slot<'_> {
         slots.map(slot).collect()
     }
 
-    fn current(&self) -> Option<StoredRef<'_>> {
+    fn current(&self) -> Option<Found<'_>> {
         if self.written.is_empty() {
-            return self.before.as_ref().map(StoredValue::as_ref);
+            return self.before.as_ref().map(Found::Before);
         }
-        self.now
+        self.now.map(Found::Written)
     }
 
     /// Takes what the block found out of the sum and puts in what it leaves.
-    pub(super) fn account(&self, difference: &mut LatticeHash) {
-        if !self.written.is_empty() {
-            let before = self.before.as_ref().map(StoredValue::as_ref);
-            state::account(difference, &self.key, before, self.now);
+    pub(super) fn account(&self, digesting: Digesting, difference: &mut LatticeHash) {
+        if self.written.is_empty() {
+            return;
+        }
+        if let Some(before) = &self.before {
+            difference.remove_element(&before.element(&self.key));
+        }
+        if let Some(now) = self.now {
+            difference.add_element(&digesting.element(&self.key, now));
         }
     }
+}
+
+/// A value as a condition finds it.
+#[derive(Clone, Copy)]
+enum Found<'s> {
+    /// From before the block.
+    Before(&'s Held),
+    /// Itself, not its stand-in: many small conditions could have one large value hashed again and again.
+    Written(StoredRef<'s>),
 }
 
 /// The slots of a block, as a transaction may reach them.
@@ -104,6 +118,7 @@ pub(super) struct Pending<'b> {
 pub(super) struct Plan<'b> {
     height: Height,
     time: TimeMs,
+    pub(super) digesting: Digesting,
     membership: &'b Membership,
     pub(super) transactions: Vec<Planned<'b>>,
     /// Slot of each operation of the block, in order.
@@ -153,6 +168,7 @@ impl<'b> Plan<'b> {
         let mut plan = Self {
             height: block.header().height,
             time: block.header().time,
+            digesting: block.header().digesting(),
             membership,
             transactions: Vec::with_capacity(ids.len()),
             operands,
@@ -266,7 +282,7 @@ impl<'b> Plan<'b> {
                 Operation::Put { value, .. } => Some(StoredRef { version, value }),
                 Operation::Delete { .. } => None,
                 Operation::Require { condition, .. } => {
-                    if !sees(*slot, slots, pending, |found| holds(condition, found)) {
+                    if !sees(*slot, slots, pending, |found| holds(condition, found, self.digesting)) {
                         return Err(Reason::RequirementFailed { operation: index });
                     }
                     continue;
@@ -333,10 +349,10 @@ fn sees<'b>(
     slot: usize,
     slots: &mut impl Slots<'b>,
     pending: &[Pending<'b>],
-    judge: impl FnOnce(Option<StoredRef<'_>>) -> bool,
+    judge: impl FnOnce(Option<Found<'_>>) -> bool,
 ) -> bool {
     match pending.iter().find(|write| write.slot == slot) {
-        Some(write) => judge(write.value),
+        Some(write) => judge(write.value.map(Found::Written)),
         None => slots.visit(slot, |slot| judge(slot.current())).unwrap_or(false),
     }
 }
@@ -348,12 +364,14 @@ fn pend<'b>(pending: &mut Vec<Pending<'b>>, write: Pending<'b>) {
     }
 }
 
-fn holds(condition: &Condition, found: Option<StoredRef<'_>>) -> bool {
+fn holds(condition: &Condition, found: Option<Found<'_>>, digesting: Digesting) -> bool {
     match (condition, found) {
         (Condition::Absent, found) => found.is_none(),
         (Condition::Present, found) => found.is_some(),
-        (Condition::Version(version), Some(found)) => found.version == *version,
-        (Condition::Value(value), Some(found)) => found.value == *value,
+        (Condition::Version(version), Some(Found::Before(found))) => found.version == *version,
+        (Condition::Version(version), Some(Found::Written(found))) => found.version == *version,
+        (Condition::Value(value), Some(Found::Before(found))) => found.stand_in == *digesting.stand_in(value),
+        (Condition::Value(value), Some(Found::Written(found))) => found.value == *value,
         (Condition::Version(_) | Condition::Value(_), None) => false,
     }
 }

@@ -9,10 +9,10 @@ use std::convert::Infallible;
 
 use quipu_crypto::id::Height;
 
-use super::{Entry, Link, Place, value_hash};
+use super::{Entry, Link, Place};
 use crate::execute::Change;
 use crate::operation::Version;
-use crate::state::StateKey;
+use crate::state::{StateKey, value_hash};
 
 /// The current entries before a block.
 pub trait Places {

@@ -20,8 +20,8 @@ pub enum Fault {
     /// The block that should carry the membership in force does not.
     #[error("block {0} carries no membership")]
     NoMembership(Height),
-    /// A header of a version that this program does not know.
-    #[error("header version {0} is not known here")]
+    /// A header of another version than the chain has.
+    #[error("header version {0} is not that of the chain")]
     WrongVersion(u8),
     /// Of another network.
     #[error("the block is of network {0}")]

@@ -21,7 +21,6 @@ use crate::block::Executed;
 use crate::execute::{Remembered, replay_boundary};
 use crate::journal::{Entry, Journal};
 use crate::result::{Outcome, Reason};
-use crate::state;
 use crate::store::{Executor, Store, StoreError, StoreOptions, Workers};
 
 /// What came of putting everything together.
@@ -54,37 +53,41 @@ impl Arrival {
         }
         let deceit = Deceit::State(manifest.height);
         let named = first_named(self.store(), manifest.height)?;
-        let executed = match self.load(manifest)? {
+        match self.load(manifest)? {
             Some((executed, lattice)) if named.height > executed.height || named == executed => {
                 // Only now: of a state that a header refutes no record stays behind.
                 self.store().begin_at(executed, &lattice)?;
-                executed
             }
             _ => {
                 self.forget_manifest()?;
                 return Ok(Assembled::Deceived(self, signed, deceit));
             }
-        };
-        let mut executor = Executor::open_with(self.store(), workers)?;
-        let tip = self.tip().height;
-        debug_assert!(
-            executor.executed() == executed && named.height <= tip,
-            "what is named was there to be fetched"
-        );
-        while executor.executed().height < tip {
-            let next = block(self.store(), executor.executed().height.next())?;
-            let done = executor.execute(&next)?;
-            if done.executed.height == named.height && done.executed != named {
-                drop(executor);
-                // What was derived from the false state goes with it.
-                let mut arrival = self.begin_anew(own, settings)?;
-                arrival.forget_manifest()?;
-                return Ok(Assembled::Deceived(arrival, signed, deceit));
-            }
         }
+        let mut executor = Executor::open_with(self.store(), workers)?;
+        let is_true = match self.execute_to(&mut executor, named.height) {
+            Ok(()) => executor.executed() == named,
+            // Records that do not fit each other are as they came: what the disk spoils fails a checksum before.
+            Err(StoreError::DamagedRecord { .. }) => false,
+            Err(error) => return Err(error.into()),
+        };
+        if !is_true {
+            drop(executor);
+            // What was derived from the false state goes with it.
+            let mut arrival = self.begin_anew(own, settings)?;
+            arrival.forget_manifest()?;
+            return Ok(Assembled::Deceived(arrival, signed, deceit));
+        }
+        self.execute_to(&mut executor, self.tip().height)?;
         drop(executor);
         self.store().flush()?;
         Ok(Assembled::Whole(self))
+    }
+
+    fn execute_to(&self, executor: &mut Executor, last: Height) -> Result<(), StoreError> {
+        while executor.executed().height < last {
+            executor.execute(&block(self.store(), executor.executed().height.next())?)?;
+        }
+        Ok(())
     }
 
     /// Loads the chunks and makes the replay memory; answers with the quadruple after the image's height and the sum
@@ -93,6 +96,7 @@ impl Arrival {
         let store = self.store();
         store.clear_state()?;
         let (mut lattice, mut last) = (LatticeHash::new(), None);
+        let digesting = header(store, Height::ZERO)?.digesting();
         let (state, journal) = manifest.parts();
         for hash in state {
             let bytes = self.chunk(*hash)?;
@@ -104,7 +108,7 @@ impl Arrival {
                 return Ok(None);
             }
             for (key, stored) in &records {
-                lattice.add_element(&state::element(key, stored.as_ref()));
+                lattice.add_element(&digesting.element(key, stored.as_ref()));
             }
             store.put_state(&records)?;
             last = records.into_iter().next_back().map(|(key, _)| key);
@@ -151,8 +155,14 @@ impl Arrival {
             let entries: Vec<Entry> = entries.into_iter().map(|(_, entry)| entry).collect();
             self.store().put_entries(&mut journal, &entries)?;
         }
-        let kept = journal.size() > 0 && height > Height::ZERO;
-        Ok(Some(if kept { journal.root() } else { Hash::ZERO }))
+        let genesis = block(self.store(), Height::ZERO)?;
+        let kept = genesis.membership().is_some_and(|first| first.parameters.state_proofs);
+        Ok(match (kept, height) {
+            (false, _) => (journal.size() == 0).then_some(Hash::ZERO),
+            // No header names this one, but it is the same in every network.
+            (true, Height::ZERO) => (journal.root() == Journal::default().root()).then_some(Hash::ZERO),
+            (true, _) => Some(journal.root()),
+        })
     }
 
     /// Makes the replay memory as it is after `image`, of the blocks before it.

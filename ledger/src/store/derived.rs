@@ -7,16 +7,14 @@
 use quipu_crypto::id::Height;
 use rocksdb::WriteBatch;
 
+use super::Store;
 use super::database::Database;
-use super::error::{RecordDamage, StoreError};
+use super::error::StoreError;
 use super::near::Near;
 use super::readers::Readers;
-use super::record::{self, Family};
+use super::record::Family;
 use super::unread::Unread;
 use super::view::RawRecords;
-use super::{Store, damaged};
-use crate::execute::{Remembered, StateView};
-use crate::state::{StateKey, StoredValue};
 
 /// Records on their way.
 pub(super) struct Derived {
@@ -180,21 +178,5 @@ impl<'d> Known<'d> {
             Some(value) => Ok(value.is_some()),
             None => self.database.contains(family, key),
         }
-    }
-}
-
-impl StateView for Known<'_> {
-    type Error = StoreError;
-
-    fn values(&self, keys: &[StateKey]) -> Result<Vec<Option<StoredValue>>, StoreError> {
-        self.get_many(Family::State, keys, |key, value| {
-            let value = value.map(record::decode_state_value).transpose();
-            value.map_err(|error| damaged(Family::State, key.as_bytes(), RecordDamage::Decode(error)))
-        })
-    }
-
-    fn seen(&self, ids: &[Remembered]) -> Result<Vec<bool>, StoreError> {
-        let keys: Vec<[u8; 40]> = ids.iter().map(record::recent_key).collect();
-        self.get_many(Family::Recent, &keys, |_, value| Ok(value.is_some()))
     }
 }

@@ -12,6 +12,7 @@ use quipu_crypto::lattice::{LATTICE_LENGTH, LatticeHash};
 use quipu_crypto::merkle::Frontier;
 use rocksdb::WriteBatch;
 
+use super::before::Before;
 use super::database::Durability;
 use super::derived::{Derived, Known};
 use super::error::{BlockDamage, RecordDamage, StoreError};
@@ -208,7 +209,9 @@ impl Executor {
         if block.header().kind == Kind::Membership {
             self.membership = membership_of(block)?;
         }
-        let effects = execute::execute_by(&self.workers, &self.derived.known(), block, &self.membership)?;
+        let before = Before::new(self.derived.known(), self.journal.is_some());
+        let effects = execute::execute_by(&self.workers, &before, block, &self.membership)?;
+        let places = before.into_places();
         let mut frontier = self.frontier.clone();
         log::push(&mut frontier, &id.hash);
 
@@ -217,7 +220,7 @@ impl Executor {
         self.store.position().remembers_after = Some(block.header().time);
         ids::put(&mut self.derived, block, &effects, self.time)?;
         if let Some(journal) = &mut self.journal {
-            journal::advance(&mut self.derived, journal, id.height, &effects.changes)?;
+            journal::advance(&mut self.derived, journal, id.height, &effects.changes, places)?;
         }
         let root = root_of(self.journal.as_ref(), id.height);
         let progress = self.progress.after(&effects, root);

@@ -9,6 +9,7 @@ use quipu_crypto::id::Height;
 use quipu_crypto::merkle::Frontier;
 use rocksdb::{DBRawIterator, ReadOptions};
 
+use super::before::ReadPlaces;
 use super::database::{Database, failed};
 use super::derived::{Derived, Known};
 use super::error::{RecordDamage, StoreError};
@@ -70,14 +71,23 @@ pub(super) fn advance(
     journal: &mut Journal,
     height: Height,
     changes: &[Change<'_>],
+    read: ReadPlaces,
 ) -> Result<(), StoreError> {
     if changes.is_empty() {
         return Ok(());
     }
     let entries = {
-        let known = derived.known();
-        journal::entries(&mut Stored { known, order: None }, height, changes)?
+        let (known, order) = (derived.known(), None);
+        journal::entries(&mut Stored { known, read, order }, height, changes)?
     };
+    // The next key is not above where its place was lost, and only the one below knew of it. That would give this node
+    // a journal of its own, and no word of the cause.
+    let mut keys = entries
+        .iter()
+        .filter_map(|entry| Some((entry.key.as_ref()?, entry.link.next.as_ref()?)));
+    if let Some((_, lost)) = keys.find(|(key, next)| key >= next) {
+        return Err(damaged(Family::Places, lost.as_bytes(), RecordDamage::Missing));
+    }
     put(derived, journal, &entries)
 }
 
@@ -115,6 +125,8 @@ fn read_place(key: &[u8], value: &[u8]) -> Result<(Option<StateKey>, Place), Sto
 /// The current entries as the database has them.
 struct Stored<'d> {
     known: Known<'d>,
+    /// All that execution has found, or none where it has not looked.
+    read: ReadPlaces,
     /// For all that a block asks by order; made when it first does.
     order: Option<DBRawIterator<'d>>,
 }
@@ -123,6 +135,9 @@ impl Places for Stored<'_> {
     type Error = StoreError;
 
     fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<Place>>, StoreError> {
+        if keys.iter().all(|key| self.read.contains_key(key)) {
+            return Ok(keys.iter().map(|key| self.read.remove(key)).collect());
+        }
         self.known.get_many(Family::Places, keys, |key, value| {
             // Only keys that have a value are asked for. Taken as new, one would give this node a journal of its own.
             let value = required(value, Family::Places, key.as_bytes())?;

@@ -104,7 +104,7 @@ impl Audit<'_> {
         }
         self.uncertified();
         if self.options.level == Level::Replay && self.replay.is_none() && self.chain.is_empty() {
-            let open = partial::state(copy, &self.trail, &mut self.records);
+            let open = partial::state(copy, &self.trail, &self.tip, &mut self.records);
             self.report.unchecked.extend(open);
         }
         self.report.committed = self.committed();

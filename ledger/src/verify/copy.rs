@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use rocksdb::{ColumnFamily, DB, DBRawIterator, DBRecoveryMode, Options, ReadOptions};
 
 use super::report::{Finding, Kind, Place, VerifyError};
+use crate::store::Record;
 use crate::store::record::{FORMAT_VERSION, Family, meta};
 
 /// CURRENT has the name of one file. The database reads all of it at once.
@@ -201,6 +202,15 @@ impl Cursor<'_> {
             (None, Ok(())) => Ok(None),
             (None, Err(error)) => Err(Flaw::Damage(error.into_string())),
         }
+    }
+
+    /// All records from here on. A flaw is given again and again.
+    pub(super) fn records(mut self) -> impl Iterator<Item = Result<Record, Flaw>> {
+        std::iter::from_fn(move || {
+            let record = self.item().transpose()?.map(|(key, value)| (key.into(), value.into()));
+            self.advance();
+            Some(record)
+        })
     }
 
     /// Goes on to the next record.

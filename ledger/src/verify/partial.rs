@@ -7,20 +7,19 @@
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
-use quipu_crypto::lattice::LatticeHash;
 
 use super::beside::last_height;
-use super::copy::{Copy, Flaw};
+use super::copy::{Copy, Cursor};
+use super::digest;
 use super::records::{Findings, height_in_meta};
 use super::report::{Finding, Kind, Place};
 use crate::block::{Block, Executed, Header};
 use crate::codec;
 use crate::membership::Membership;
 use crate::result::{self, TransactionResult};
-use crate::rules::Ancestors;
-use crate::state::{self, StateKey};
+use crate::rules::{Ancestors, ChainTip};
 use crate::store::Gap;
-use crate::store::record::{Family, ResultsRecord, decode_results_record, decode_state_value, height_key, meta};
+use crate::store::record::{Family, ResultsRecord, decode_results_record, height_key, meta};
 use crate::transaction::SignedTransaction;
 
 /// What a copy says that it has not.
@@ -124,9 +123,10 @@ pub(super) fn named(copy: &Copy, header: &Header) -> Option<Finding> {
 }
 
 /// Judges the state as a whole; answers with what remains open.
-pub(super) fn state(copy: &Copy, chain: &dyn Ancestors, findings: &mut Findings) -> Option<String> {
+pub(super) fn state(copy: &Copy, chain: &dyn Ancestors, tip: &ChainTip, findings: &mut Findings) -> Option<String> {
     let executed: Executed = codec::decode(&copy.get(Family::Meta, meta::EXECUTED).ok()??, 256).ok()?;
-    match digest(copy) {
+    let records = |family| copy.cursor(family).map(Cursor::records);
+    match digest::of((tip.header(), tip.membership()), records) {
         Ok(Ok(digest)) if digest == executed.state_digest => {}
         Ok(Ok(_)) => findings.push(Kind::ChangedRecord.at(
             Place::Copy,
@@ -180,21 +180,6 @@ fn judge(named: Hash, executed: &Executed, findings: &mut Findings) -> Option<St
         findings.push(Kind::WrongExecuted.at_height(executed.height, detail));
     }
     None
-}
-
-/// The digest of all that is stored in the state; a finding where a record is none.
-fn digest(copy: &Copy) -> Result<Result<Hash, Finding>, Flaw> {
-    let mut lattice = LatticeHash::new();
-    let mut records = copy.cursor(Family::State)?;
-    while let Some((key, value)) = records.item()? {
-        let (Ok(key), Ok(stored)) = (StateKey::from_bytes(key), decode_state_value(value)) else {
-            let place = format!("state/{}", key.escape_ascii());
-            return Ok(Err(Kind::ChangedRecord.at_key(place, "is not a record of the state")));
-        };
-        lattice.add_element(&state::element(&key, stored.as_ref()));
-        records.advance();
-    }
-    Ok(Ok(lattice.digest()))
 }
 
 fn stored(copy: &Copy, height: Height) -> Option<ResultsRecord> {

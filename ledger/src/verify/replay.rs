@@ -6,17 +6,14 @@ use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Incarnation};
-use quipu_crypto::lattice::LatticeHash;
 use quipu_crypto::tally::TallyKey;
 
+use super::digest;
 use super::report::{Finding, Kind, VerifyError};
 use super::scratch::Checked;
 use crate::block::{Block, Executed, Header};
 use crate::certificate::Certificate;
-use crate::state::{self, StateKey};
-use crate::store::record::{Family, decode_state_value};
 use crate::store::{Counts, Executor, Known, LogChange, Store, StoreError, StoreOptions, Unread, Workers};
 
 /// The store and who executes.
@@ -63,10 +60,12 @@ impl Replay {
         let executor = Executor::open_with(&store, Workers::new(0).ok()?).ok()?;
         let checked = executor.last();
         let lacks = last.is_some() && matches!(executor.unread(), Unread::Dropped);
-        if lacks
-            || last.is_some_and(|last| last < checked.height)
-            || digest(&store)? != executor.executed().state_digest
-        {
+        if lacks || last.is_some_and(|last| last < checked.height) {
+            return None;
+        }
+        let genesis = store.header(Height::ZERO).ok()??;
+        let digest = digest::of((&genesis, executor.membership()), |family| store.records(family));
+        if digest.ok()?.ok()? != executor.executed().state_digest {
             return None;
         }
         let from = checked.height.next();
@@ -211,17 +210,6 @@ pub(super) fn remove(dir: &Path) -> Result<(), VerifyError> {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(VerifyError::Scratch(error.to_string())),
         _ => Ok(()),
     }
-}
-
-/// The digest of all that is in the state; none where it cannot be read.
-fn digest(store: &Store) -> Option<Hash> {
-    let mut lattice = LatticeHash::new();
-    for record in store.records(Family::State).ok()? {
-        let (key, value) = record.ok()?;
-        let (key, stored) = (StateKey::from_bytes(&key).ok()?, decode_state_value(&value).ok()?);
-        lattice.add_element(&state::element(&key, stored.as_ref()));
-    }
-    Some(lattice.digest())
 }
 
 fn scratch(error: &StoreError) -> VerifyError {

@@ -140,7 +140,8 @@ def check_chain(vectors):
             same(decode(v.CommitStatement, statement).hash, last.certificate.hash, "commit statement")
             same(H("commit", statement).hex(), vectors["certificate"]["statement_hash"], "commit statement")
             same(encode(v.Certificate, last.certificate), certificate, "certificate")
-    elements = [encode(v.Element, (*place, *entry)).hex() for place, entry in recorder.chain.state.entries.items()]
+    state = recorder.chain.state
+    elements = [state.element(place, entry).hex() for place, entry in state.entries.items()]
     same(sorted(elements), sorted(vectors["execution"]["elements"]), "elements of the state")
     return recorder
 

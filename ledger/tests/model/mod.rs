@@ -9,9 +9,10 @@ mod journal;
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Slot, Term, TimeMs, TransactionId};
 use quipu_crypto::lattice::LatticeHash;
-use quipu_ledger::block::{Block, Executed};
+use quipu_ledger::block::{Block, Executed, HEADER_VERSION};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
 use quipu_ledger::result::{self, Outcome, Reason, TransactionResult};
@@ -28,6 +29,7 @@ pub type Written = (Version, TransactionId, Option<Vec<u8>>);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Model {
+    pub format: u8,
     pub state: BTreeMap<Key, (Version, Vec<u8>)>,
     pub history: BTreeMap<Key, Vec<Written>>,
     pub index: BTreeMap<TransactionId, Version>,
@@ -42,6 +44,7 @@ impl Model {
     /// After block 0.
     pub fn new(genesis: &Block) -> Self {
         Self {
+            format: genesis.header().version,
             outcomes: vec![Vec::new()],
             executed: vec![Executed::genesis()],
             time: genesis.header().time,
@@ -66,10 +69,12 @@ impl Model {
         recent
     }
 
-    pub fn digest(&self) -> quipu_crypto::hash::Hash {
+    pub fn digest(&self) -> Hash {
         let mut lattice = LatticeHash::new();
         for ((namespace, key), (version, value)) in &self.state {
-            let element = (namespace, Bytes::new(key), Bytes::new(value), version);
+            let hash = Hash::of(Context::StateValue, &[value]);
+            let stand_in = if self.format == 1 { &value[..] } else { hash.as_bytes() };
+            let element = (namespace, Bytes::new(key), Bytes::new(stand_in), version);
             lattice.add_element(&postcard::to_stdvec(&element).unwrap());
         }
         lattice.digest()
@@ -95,11 +100,12 @@ impl Model {
         self.outcomes
             .push(results.iter().map(|result| result.outcome).collect());
         self.follow(height);
+        let kept = membership.parameters.state_proofs;
         let executed = Executed {
             height,
             state_digest: self.digest(),
             results_chain: result::results_chain(&self.last().results_chain, &results),
-            state_root: self.journal.root(),
+            state_root: if kept { self.journal.root() } else { Hash::ZERO },
         };
         self.executed.push(executed);
         results
@@ -266,8 +272,12 @@ pub fn plans(blocks: std::ops::Range<usize>) -> impl Strategy<Value = Vec<BlockP
 
 /// Makes the chain of a plan, block 0 and the first opening included.
 pub fn chain(plans: &[BlockPlan]) -> (Membership, Vec<Block>) {
-    let membership = network::membership(1);
-    let genesis = network::genesis(7, membership.clone());
+    chain_in(HEADER_VERSION, network::membership(1), plans)
+}
+
+/// The same in that format, and with that membership of one voter.
+pub fn chain_in(format: u8, membership: Membership, plans: &[BlockPlan]) -> (Membership, Vec<Block>) {
+    let genesis = network::genesis_in(format, 7, membership.clone());
     let mut tip = ChainTip::genesis(&genesis).unwrap();
     let opening = network::opening(&tip, Term(1), 0, &[0]);
     tip = tip.check(&opening).unwrap();

@@ -114,12 +114,17 @@ pub fn membership(nodes: u32) -> Membership {
 
 /// Block 0 of `membership` in a network that is named by `number`.
 pub fn genesis(number: u8, membership: Membership) -> Block {
+    genesis_in(HEADER_VERSION, number, membership)
+}
+
+/// The same in a chain of that format.
+pub fn genesis_in(version: u8, number: u8, membership: Membership) -> Block {
     let body = Body {
         items: Items::Membership(Box::new(MembershipRecord::Genesis(membership))),
         certificate: None,
     };
     let header = Header {
-        version: HEADER_VERSION,
+        version,
         network: NetworkId(Hash::of(Context::Network, &[&[number]])),
         height: Height::ZERO,
         term: Term::ZERO,

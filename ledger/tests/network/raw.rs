@@ -42,7 +42,12 @@ pub struct Raw {
 
 impl Raw {
     pub fn new() -> Self {
-        let dir = copy_of(original().0.path());
+        Self::of(original().0.path())
+    }
+
+    /// Of another store.
+    pub fn of(dir: &Path) -> Self {
+        let dir = copy_of(dir);
         let options = Options::default();
         let families = DB::list_cf(&options, dir.path()).unwrap();
         let db = DB::open_cf(&options, dir.path(), families).unwrap();

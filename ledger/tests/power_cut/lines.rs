@@ -33,7 +33,7 @@ pub fn lines(trace: &str) -> Result<Vec<Line<'_>>, String> {
         let (thread, rest) = text.split_once(' ').ok_or_else(unread)?;
         let (thread, rest) = (thread.parse().map_err(|_| unread())?, rest.trim_start());
         let name = rest.trim_start_matches("<... ");
-        let is_made_up = killed_at.is_some() && (name.starts_with("???") || name.starts_with("syscall_"));
+        let is_made_up = name.starts_with("???") || (killed_at.is_some() && name.starts_with("syscall_"));
         if is_made_up || rest.starts_with("---") || rest.starts_with("+++") {
             continue;
         }

@@ -90,6 +90,26 @@ fn nothing_of_a_state_that_a_header_refutes_stays_behind() {
 }
 
 #[test]
+fn a_false_journal_is_found_out_where_no_header_names_its_root() {
+    /// Leaves out the journal, or all but that, and says that its image is of this block.
+    struct Liar(u64, fn(&mut Manifest));
+    impl Peer for Liar {
+        fn manifest(&self, honest: SignedManifest) -> SignedManifest {
+            let mut manifest = honest.manifest;
+            (manifest.height, manifest.block) = (Height(self.0), block(self.0));
+            (self.1)(&mut manifest);
+            manifest.sign(&self.key())
+        }
+    }
+    let none = Liar(204, |image| {
+        (image.chunks, image.journal) = (image.parts().0.to_vec(), 0)
+    });
+    assert_eq!(found_out(&none), Deceit::State(Height(204)));
+    let of_later = Liar(0, |image| image.chunks = image.parts().1.to_vec());
+    assert_eq!(found_out(&of_later), Deceit::State(Height::ZERO));
+}
+
+#[test]
 fn an_image_of_another_history_is_of_no_use_and_no_false_one() {
     struct LeftBehind;
     impl Peer for LeftBehind {

@@ -152,6 +152,28 @@ fn a_copy_with_a_gap_is_verified_as_far_as_it_goes_and_says_what_is_open() {
         let found = report(copy.path());
         assert_eq!(found.findings.first().map(|first| first.kind), Some(kind), "{family:?}");
     }
+    // Execution believes the place of a key, so it must be that of the value: none lost, swapped or made up.
+    let places: Vec<_> = source()
+        .store
+        .records(Family::Places)
+        .unwrap()
+        .map(Result::unwrap)
+        .collect();
+    let (key, other) = (&*places[1].0, &*places[2].1);
+    for (key, place) in [
+        (key, None),
+        (key, Some(other)),
+        (b"\x01ab", Some(other)),
+        (b"\x7f", Some(other)),
+    ] {
+        let database = raw::Raw::of(&newcomer.data());
+        match place {
+            Some(place) => database.put(Family::Places, key, place),
+            None => database.delete(Family::Places, key),
+        };
+        let copy = database.into_dir();
+        assert_eq!(report(copy.path()).findings[0].kind, "changed_record", "{key:?}");
+    }
     // A body that the copy should have.
     let copy = raw::copy_of(&newcomer.data());
     let families = Family::ALL.map(Family::name);

@@ -10,7 +10,7 @@ use quipu_crypto::hash::Hash;
 use quipu_ledger::block::Block;
 use quipu_ledger::execute::{Effects, Remembered, StateView, replay_boundary};
 use quipu_ledger::journal::{self, Current, Journal};
-use quipu_ledger::state::{StateKey, StoredValue};
+use quipu_ledger::state::{Digesting, Held, StateKey, StoredValue};
 
 /// A state in maps, changed by effects alone.
 #[derive(Default)]
@@ -24,8 +24,9 @@ pub struct Maps {
 impl StateView for Maps {
     type Error = Infallible;
 
-    fn values(&self, keys: &[StateKey]) -> Result<Vec<Option<StoredValue>>, Infallible> {
-        Ok(keys.iter().map(|key| self.state.get(key).cloned()).collect())
+    fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, Infallible> {
+        let held = |key| self.state.get(key).map(|stored| digesting.held(stored.clone()));
+        Ok(keys.iter().map(held).collect())
     }
 
     fn seen(&self, ids: &[Remembered]) -> Result<Vec<bool>, Infallible> {
@@ -41,7 +42,9 @@ impl Maps {
 
     pub fn take(&mut self, block: &Block, effects: &Effects<'_>) {
         for change in &effects.changes {
-            assert_eq!(self.state.get(&change.key), change.before.as_ref(), "{}", change.key);
+            let before = self.state.get(&change.key);
+            let before = before.map(|stored| block.header().digesting().held(stored.clone()));
+            assert_eq!(before, change.before, "{}", change.key);
             match change.after {
                 Some(stored) => self.state.insert(
                     change.key.clone(),

@@ -3,15 +3,20 @@
 use std::path::Path;
 
 use quipu_crypto::id::Height;
-use quipu_ledger::block::Block;
+use quipu_ledger::block::{Block, HEADER_VERSION};
 use quipu_ledger::store::record::{self, Family};
 use quipu_ledger::store::{BlockDamage, Executor, LogChange, RecordDamage, Store, StoreError};
 
 use crate::model::{self, BlockPlan, TransactionPlan};
-use crate::network::put;
+use crate::network::{self, put};
 use crate::{append, create, open};
 
 fn chain() -> Vec<Block> {
+    chain_in(HEADER_VERSION)
+}
+
+/// Writes one key three times.
+fn chain_in(format: u8) -> Vec<Block> {
     let plan = |value: &str| BlockPlan {
         pause_ms: 1,
         opening: false,
@@ -23,7 +28,12 @@ fn chain() -> Vec<Block> {
     };
     // Longer than what is kept in tables, so that some bodies lie in blob files.
     let long = "x".repeat(9_000);
-    model::chain(&[plan("one"), plan(&long), plan("three")]).1
+    model::chain_in(
+        format,
+        network::membership(1),
+        &[plan("one"), plan(&long), plan("three")],
+    )
+    .1
 }
 
 pub(crate) fn raw(dir: &Path) -> rocksdb::DB {
@@ -177,10 +187,10 @@ fn a_damaged_tip_is_named_when_the_store_is_opened() {
     assert!(error.starts_with("block 0 is damaged"), "{error}");
 }
 
-#[test]
-fn a_key_whose_place_in_the_journal_is_lost_is_not_taken_as_new() {
+/// What is found damaged when a key is overwritten whose record in `family` was replaced, or taken away.
+fn overwriting(format: u8, family: Family, record: Option<&[u8]>) -> Option<(&'static str, RecordDamage)> {
     let dir = tempfile::tempdir().unwrap();
-    let blocks = chain();
+    let blocks = chain_in(format);
     let store = create(dir.path(), &blocks[0]);
     store.write_log(&append(&blocks[1..]), true).unwrap();
     let mut executor = Executor::open(&store).unwrap();
@@ -189,14 +199,30 @@ fn a_key_whose_place_in_the_journal_is_lost_is_not_taken_as_new() {
     }
     drop((executor, store));
     let database = raw(dir.path());
-    let places = database.cf_handle(Family::Places.name()).unwrap();
-    database.delete_cf(places, b"\x07defaultkey").unwrap();
+    let (family, key) = (database.cf_handle(family.name()).unwrap(), b"\x07defaultkey");
+    match record {
+        Some(record) => database.put_cf(family, key, record).unwrap(),
+        None => database.delete_cf(family, key).unwrap(),
+    }
     drop(database);
 
     match Executor::open(&open(dir.path())).unwrap().execute(&blocks[3]) {
-        Err(StoreError::DamagedRecord { family, error, .. }) => {
-            assert_eq!((family, error), ("places", RecordDamage::Missing));
-        }
-        other => panic!("{other:?}"),
+        Ok(_) => None,
+        Err(StoreError::DamagedRecord { family, error, .. }) => Some((family, error)),
+        Err(other) => panic!("{other:?}"),
     }
+}
+
+#[test]
+fn a_key_whose_place_in_the_journal_is_lost_is_not_taken_as_new() {
+    for format in [1, 2] {
+        let found = overwriting(format, Family::Places, None);
+        assert_eq!(found, Some(("places", RecordDamage::Missing)), "format {format}");
+    }
+}
+
+#[test]
+fn from_format_2_on_a_value_is_overwritten_unread() {
+    let found = |format| overwriting(format, Family::State, Some(b"\xff")).map(|(family, _)| family);
+    assert_eq!([1, 2].map(found), [Some("state"), None]);
 }

@@ -78,12 +78,19 @@ fn assert_known(store: &Store, model: &Model, blocks: &[Block]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn the_store_equals_the_model_over_restarts(plans in model::plans(1..16), restarts in any::<u32>()) {
+    fn the_store_equals_the_model_over_restarts(
+        plans in model::plans(1..16),
+        restarts in any::<u32>(),
+        format in 1_u8..=2,
+        state_proofs in prop::bool::weighted(0.7),
+    ) {
         let dir = tempfile::tempdir().unwrap();
-        let (membership, blocks) = model::chain(&plans);
+        let mut membership = network::membership(1);
+        membership.parameters.state_proofs = state_proofs;
+        let (membership, blocks) = model::chain_in(format, membership, &plans);
         let mut model = Model::new(&blocks[0]);
         let mut store = create(dir.path(), &blocks[0]);
         let mut executor = Executor::open(&store).unwrap();

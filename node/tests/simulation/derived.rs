@@ -16,12 +16,13 @@ use quipu_ledger::journal::{self, Current, Journal};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Version;
 use quipu_ledger::result::{Outcome, TransactionResult};
-use quipu_ledger::state::{self, StateKey, StoredValue};
+use quipu_ledger::state::{self, Digesting, Held, StateKey, StoredValue};
 use quipu_node::client_protocol::Receipt;
 
 /// What one node has executed.
 #[derive(Clone)]
 pub(crate) struct Derived {
+    digesting: Digesting,
     progress: Progress,
     pub(crate) last: BlockId,
     pub(crate) time: TimeMs,
@@ -38,6 +39,7 @@ impl Derived {
     pub(crate) fn genesis(block: &Block) -> Self {
         let progress = Progress::genesis();
         Self {
+            digesting: block.header().digesting(),
             quadruples: vec![progress.executed],
             progress,
             last: block.id(),
@@ -124,7 +126,7 @@ impl Derived {
     pub(crate) fn digest_is_right(&self) -> bool {
         let mut lattice = LatticeHash::new();
         for (key, stored) in &self.state {
-            lattice.add_element(&state::element(key, stored.as_ref()));
+            lattice.add_element(&self.digesting.element(key, stored.as_ref()));
         }
         lattice.digest() == self.executed().state_digest
     }
@@ -152,8 +154,9 @@ fn receipt(block: BlockId, position: u32, id: TransactionId, outcome: Outcome) -
 impl StateView for Derived {
     type Error = Infallible;
 
-    fn values(&self, keys: &[StateKey]) -> Result<Vec<Option<StoredValue>>, Infallible> {
-        Ok(keys.iter().map(|key| self.state.get(key).cloned()).collect())
+    fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, Infallible> {
+        let held = |key| self.state.get(key).map(|stored| digesting.held(stored.clone()));
+        Ok(keys.iter().map(held).collect())
     }
 
     fn seen(&self, ids: &[Remembered]) -> Result<Vec<bool>, Infallible> {

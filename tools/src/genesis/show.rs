@@ -31,6 +31,7 @@ impl Show {
             let fields = [
                 ("network", json!(network)),
                 ("name", json!(genesis.name())),
+                ("format", json!(genesis.format().to_string())),
                 ("time", json!(time_text(genesis.time()))),
                 ("block", json!(genesis.block().hash().to_string())),
                 ("unsigned", json!(unsigned)),
@@ -45,7 +46,7 @@ impl Show {
         let membership = genesis.membership();
         output.line(format_args!(
             "name          {}\nnetwork       {network}\nblock 0       {}\ntime          {}\nsigned        {signed}\n\
-             max lifetime  {}\ncertificates  {}\napprovals     {}\nstate proofs  {}",
+             max lifetime  {}\ncertificates  {}\napprovals     {}\nstate proofs  {}\nformat        {}",
             genesis.name(),
             genesis.block().hash(),
             time_text(genesis.time()),
@@ -53,6 +54,7 @@ impl Show {
             membership.parameters.certificates,
             membership.parameters.approvals,
             membership.parameters.state_proofs,
+            genesis.format(),
         ))?;
         for table in tables(membership) {
             output.line(format_args!("\n{table}"))?;

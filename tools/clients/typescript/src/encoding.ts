@@ -130,6 +130,8 @@ export const boolean: Kind<boolean> = {
   write: (value) => Uint8Array.of(Number(value)),
 };
 export const version1 = only(u8, (version) => version === 1, "a version");
+/** The version of a genesis and of all headers of its chain. */
+export const chainFormat = only(u8, (version) => version === 1 || version === 2, "a version");
 export const version2 = only(u8, (version) => version === 2, "a version");
 export const blob: Kind<Uint8Array> = {
   read: (source) => source.take(source.length()),

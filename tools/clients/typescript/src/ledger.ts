@@ -11,6 +11,7 @@ import {
   about,
   blob,
   boolean,
+  chainFormat,
   choice,
   compare,
   decode,
@@ -330,7 +331,7 @@ export function checkForm(membership: Membership): void {
 // Section 5: blocks.
 
 const Header = structure({
-  version: version1,
+  version: chainFormat,
   network: hash32,
   height: u64,
   term: u64,
@@ -410,7 +411,7 @@ export function readMembershipBlock(data: Uint8Array): MembershipBlock {
 
 // Section 8: genesis.
 
-const Genesis = structure({ version: version1, name: text, time: u64, membership: Membership });
+const Genesis = structure({ version: chainFormat, name: text, time: u64, membership: Membership });
 
 /**
  * Block 0 of the network with this id, 64 hex digits from a source of trust. `data` is the block as it travels and
@@ -421,8 +422,8 @@ export function readGenesis(network: string, name: string, data: Uint8Array): Me
     const zero = readMembershipBlock(data);
     const [kind, { membership }] = zero.record;
     expect(kind === "genesis" && membership.outgoing.length === 0, "it is not block 0");
-    const { time } = zero.header;
-    const id = hash("network", Genesis.write({ version: 1, name, time, membership }));
+    const { version, time } = zero.header;
+    const id = hash("network", Genesis.write({ version, name, time, membership }));
     expect(toHex(id) === network, "it is of another network");
     const executed = {
       height: 0n,
@@ -431,7 +432,7 @@ export function readGenesis(network: string, name: string, data: Uint8Array): Me
       state_root: ZERO,
     };
     const header = Header.write({
-      version: 1,
+      version,
       network: id,
       height: 0n,
       term: 0n,

@@ -311,6 +311,7 @@ function checkNext(
 ): void {
   const { header } = block;
   const before = parent.header;
+  expect(header.version === before.version, "it is of another format than the chain");
   expect(same(header.network, before.network), "it is of another network");
   expect(header.height === before.height + 1n, "its height does not follow");
   expect(same(header.previous, parent.hash), "it names another block before it");

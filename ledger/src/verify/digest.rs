@@ -1,0 +1,57 @@
+//! Keeps the digest of a stored state that no replay vouches for: made anew of its records.
+//!
+//! Invariant: it stands for `places` as well, which is where execution learns what a key holds: a state has no digest
+//! while the two differ in a key, a version or a value. Leaves what the digest is compared with to its callers.
+
+use quipu_crypto::hash::Hash;
+use quipu_crypto::lattice::LatticeHash;
+
+use super::report::{Finding, Kind};
+use crate::block::Header;
+use crate::membership::Membership;
+use crate::state::{StateKey, StoredValue, value_hash};
+use crate::store::Record;
+use crate::store::record::{Family, decode_place, decode_state_value};
+
+/// The digest of the state in a chain that has this header and membership; a finding where a record is wrong. `records`
+/// reads a family in order of keys.
+pub(super) fn of<E, R: Iterator<Item = Result<Record, E>>>(
+    (header, membership): (&Header, &Membership),
+    records: impl Fn(Family) -> Result<R, E>,
+) -> Result<Result<Hash, Finding>, E> {
+    let changed = |family: Family, key: &[u8], what: &str| {
+        Ok(Err(
+            Kind::ChangedRecord.at_key(format!("{}/{}", family.name(), key.escape_ascii()), what)
+        ))
+    };
+    let has_journal = membership.parameters.state_proofs;
+    let is_of_a_key = |place: &Result<Record, E>| !place.as_ref().is_ok_and(|(key, _)| key.is_empty());
+    let mut places = records(Family::Places)?.filter(is_of_a_key);
+    let mut lattice = LatticeHash::new();
+    for record in records(Family::State)? {
+        let (bytes, value) = record?;
+        let (Ok(key), Ok(stored)) = (StateKey::from_bytes(&bytes), decode_state_value(&value)) else {
+            return changed(Family::State, &bytes, "is not a record of the state");
+        };
+        if has_journal {
+            let place = places.next().transpose()?;
+            match place {
+                Some((found, _)) if found < bytes => return changed(Family::Places, &found, STRAY),
+                Some((found, place)) if found == bytes && tells_of(&place, &stored) => {}
+                _ => return changed(Family::State, &bytes, "is not what its entry in the state journal says"),
+            }
+        }
+        lattice.add_element(&header.digesting().element(&key, stored.as_ref()));
+    }
+    match places.next().transpose()? {
+        Some((key, _)) => changed(Family::Places, &key, STRAY),
+        None => Ok(Ok(lattice.digest())),
+    }
+}
+
+const STRAY: &str = "has an entry in the state journal, and no value in the state";
+
+fn tells_of(place: &[u8], stored: &StoredValue) -> bool {
+    let told = (stored.version, Some(value_hash(&stored.value)));
+    decode_place(place).is_ok_and(|place| (place.link.version, place.link.value) == told)
+}
