@@ -102,7 +102,7 @@ fn a_false_journal_is_found_out_where_no_header_names_its_root() {
         }
     }
     let none = Liar(204, |image| {
-        (image.chunks, image.journal) = (image.parts().0.to_vec(), 0)
+        (image.chunks, image.journal) = (image.parts().0.to_vec(), 0);
     });
     assert_eq!(found_out(&none), Deceit::State(Height(204)));
     let of_later = Liar(0, |image| image.chunks = image.parts().1.to_vec());
