@@ -30,7 +30,7 @@ use serde_json::Value;
 use crate::cli::{Global, Identity};
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
+use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session, block_on};
 use crate::tx::sign::Signer;
 use crate::value::{read_namespace, with};
 use keys::{KeySpace, Keys};
@@ -187,8 +187,12 @@ impl Bench {
         // Before anything is signed: writing many keys takes longer than a transaction lives.
         if self.workload != Workload::Put {
             output.note(format_args!("writing {} keys first", plan.space.count));
-            let own = Session::open(global, &self.identity)?;
-            own.run(accounts::prepare(&own.client, &plan, wait))?;
+            let client = session.another(None)?;
+            block_on(async {
+                let prepared = accounts::prepare(&client, &plan, wait).await;
+                client.close().await;
+                prepared
+            })?;
         }
         output.note(format_args!("making {} steps ready", plan.count));
         let supply = Supply::prepare(&plan)?;
