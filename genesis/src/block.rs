@@ -1,7 +1,7 @@
 //! Keeps block 0: how it follows from the genesis and from nothing else.
 //!
-//! Invariant: every node and every auditor computes the same bytes; no clock, no key, no randomness enters. Source:
-//! `design.md`, section 4, "Block 0": its exceptions hold at height 0 only.
+//! Invariant: every node and every auditor computes the same bytes; no clock, no key, no randomness enters.
+//! Block 0 is the only block without a parent or a proposer's signature; see `docs/consensus.md`, "Block 0".
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, Term};

@@ -26,11 +26,13 @@
 //! | [`file`](mod@file) | files: measured before they are read, atomic, never written over unasked |
 //! | [`limits`] | limits of files and names |
 //!
-//! Choices where the design is silent: a name has the letters of a namespace; a key stands once in the whole file; a
-//! genesis needs an organisation and a voter, but neither members nor namespaces; slots count from 1; `approvals` is
-//! more than half of the organisations unless the file says otherwise; `certificates` is on in a new genesis, for
-//! without them a membership can never change; so is `state_proofs`, for they can never begin later. Nothing has a
-//! default when a file is read: all that enters the network id stands in it.
+//! `docs/founding.md` describes the procedure for operators. This crate applies the following rules and defaults:
+//!
+//! - Names use the same characters as namespaces, and a public key may appear only once in the file.
+//! - A genesis needs at least one organisation and one voter. Members and namespaces are optional. Slots start at 1.
+//! - In a new genesis, `approvals` defaults to more than half of the organisations. `certificates` defaults to on,
+//!   because membership changes need them, and so does `state_proofs`, because it cannot be enabled later.
+//! - No defaults apply when a file is read: every value that determines the network id must be in the file.
 #![forbid(unsafe_code)]
 
 mod block;

@@ -2,7 +2,8 @@
 //! in its range, at least one organisation and one voter.
 //!
 //! Invariant: looks at everything and finds all that is wrong; whatever passes is a genesis. A key stands once in the
-//! whole file: a key of two uses would let the holder of one act in the other. Source: `design.md`, sections 4 and 5.
+//! whole file: a key of two uses would let the holder of one act in the other.
+//! See `docs/consensus.md`, "Node identity", for slots, keys and incarnations.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -48,12 +48,16 @@
 //! `FORMAT.md` describes every byte, well enough to write steps 6 and 7 in another language; `vectors.json` has an
 //! example of each, and `tools/verifiers/verify.py` is such a verifier: `tests/independent` lets it check them.
 //!
-//! Choices where the design is silent: a list of signatures with one bad entry is refused as a whole, so there is one
-//! list for one meaning; a certificate in a body may be of any earlier block; a transaction that fails stays known
-//! until it expires, so it cannot be tried again with the same id; reading needs no right, so `require` needs none
-//! either; a receipt proves a transaction by its result alone, for the results chain binds id, height and position, and
-//! the block's own header and Merkle path would double its length; one step of it leads over all changes of membership
-//! after which a majority of the voters known has signed, for who has that majority could write any history.
+//! `docs/architecture.md`, "Design decisions", explains the overall design. Smaller decisions made in this crate:
+//!
+//! - A signature list with one invalid entry is rejected as a whole, so each set of signers has only one valid list.
+//! - The certificate in a block body may certify any earlier block.
+//! - The id of a failed transaction is remembered until it expires, so it cannot be retried under the same id.
+//! - Reads need no permission, so the `require` operation needs none either.
+//! - A receipt proves a transaction through its result alone. The results chain already binds the id, height and
+//!   position, and the block's own header and Merkle path would double the size of the receipt.
+//! - One step of a receipt may skip several membership changes if a majority of the already trusted voters signed
+//!   after them. This adds no trust, because that majority could sign any history.
 #![forbid(unsafe_code)]
 #![warn(clippy::as_conversions)]
 

@@ -1,6 +1,7 @@
 //! Keeps admission: what is refused at the door, and the verification of signatures in batches. One thread.
 //!
-//! The order of the checks is fixed (design, section 3): size, network, known id, expiry, rights, signature.
+//! The checks run in a fixed order: size, network, known id, expiry, rights, signature. See `docs/architecture.md`,
+//! "The path of a transaction".
 //! Invariant: only a `VerifiedTransaction` goes on. Rights are decided at execution; here they are early advice.
 
 use std::sync::Arc;

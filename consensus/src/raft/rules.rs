@@ -135,7 +135,7 @@ pub trait Rules {
     }
 
     /// Whether a block is signed in `view`, after `last` was: only a block that was accepted in its own term, for a
-    /// majority that stored an older one proves nothing (scenario 76); only above what was signed, and in one view only
+    /// majority that stored an older one proves nothing (H-2); only above what was signed, and in one view only
     /// what stands on it (P8, H-5).
     fn signs(&self, last: Option<(Term, BlockId)>, view: Term, block: BlockId, stands_on_last: bool) -> bool {
         let further = last.is_none_or(|(signed, id)| match view.cmp(&signed) {

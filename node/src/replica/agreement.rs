@@ -1,7 +1,8 @@
 //! Keeps who has executed what: the quadruples of this node and how far its peers agree with them.
 //!
 //! Invariant: a leader names a height as executed only if a majority that includes itself found the same quadruple
-//! (design, section 4). Reports are about committed blocks, so they stay true across terms.
+//! (see `docs/consensus.md`, "Execution commitments"). Reports concern committed blocks, so they remain valid across
+//! terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 

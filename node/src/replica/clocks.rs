@@ -1,7 +1,7 @@
 //! Keeps the clocks of the peers beside the own one: a node whose clock is off must not campaign.
 //!
-//! Source: design, section 4, `time_ms`: more than 2.5 s from the median over itself and the reachable voters, the
-//! lower middle for even counts.
+//! A clock is off if it is more than 2.5 s from the median of this node's and the reachable voters' clocks (the lower
+//! median for an even count). See `docs/consensus.md`, "Block time".
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Keeps the gate before the engine: of an append only the prefix that needs nothing more passes, the rest is held
-//! until this node has executed what the next block names (design, section 3).
+//! until this node has executed what the next block names (see `docs/consensus.md`, "Execution commitments").
 //!
 //! Invariant: nothing that the engine takes names a quadruple that this node has not found itself or inherited from the
 //! block's parent. What is held follows on the engine's chain; the engine still hears an empty contact there, so the

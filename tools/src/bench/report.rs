@@ -1,6 +1,8 @@
 //! Keeps how a run is told: as one JSON object, and as text for people.
 //!
-//! Invariant: the fields that the design names stay; others may follow. Counts are strings, measurements numbers.
+//! Scripts depend on these JSON fields, which must not be renamed or removed: `workload`, `nodes`, `clients`,
+//! `seconds`, `committed`, `rejected`, `rate`, `latency_us`, `limits` and `ratio_to_verify_limit`. Fields may be added.
+//! Counts are strings and measurements are numbers. `docs/performance.md` describes the measurement method.
 
 use std::time::Duration;
 

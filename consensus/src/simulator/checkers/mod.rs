@@ -1,7 +1,8 @@
 //! Keeps the oracle: what the whole network has ever done, and the invariants held against it after every step.
 //!
 //! Invariant: the oracle believes disks, not claims; it only reads, so a run with and without it is the same.
-//! Numbers are those of the specification: I1 I3 I8 in `election`, I2 I15 in `chain`, I4-I7 I9 I13 I14 in `commit`,
+//! The invariant codes are defined in `docs/consensus.md`, "Safety invariants". The checks are in these modules:
+//! I1 I3 I8 in `election`, I2 I15 in `chain`, I4-I7 I9 I13 I14 in `commit`,
 //! I10 in `progress`, I11 I12 in `membership`, I16 I17 in `certificate`, I20 in `message`, I18 in `read`, I19 and the
 //! other half of I9 in `execution`; `forgetting` says what a disk that breaks its word changes.
 
@@ -29,7 +30,7 @@ use crate::output::VoteRecord;
 /// An invariant that does not hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Its number in the specification.
+    /// The code of the violated invariant, as defined in `docs/consensus.md`, "Codes".
     pub invariant: &'static str,
     /// What was found.
     pub detail: String,

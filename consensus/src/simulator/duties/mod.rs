@@ -1,5 +1,5 @@
 //! Keeps what an engine owes whatever the others do, and no oracle sees: what may leave it, given what came in and what
-//! it said before. Numbers are those of the specification's scenarios.
+//! it said before. The codes that these checks report are defined in `docs/consensus.md`, "Codes".
 //!
 //! Invariants: it only looks, so an engine with and without it does the same; it holds for an engine that peers lie to.
 //! `host` has what the host is owed, `answers` what a message may bring about, `votes` who gets a vote, `starts` what a
