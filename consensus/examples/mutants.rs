@@ -2,19 +2,19 @@
 //! [--record]`.
 //!
 //! Prints a line for each: the first seed of N that kills it, the invariant, every scenario that breaks. Fails where
-//! one survives, or where what is recorded in `tests/planted` is not what was found; `--record` writes it there.
+//! one survives, or where what is recorded in `tests/it/planted` is not what was found; `--record` writes it there.
 
 // A developer's tool speaks to its terminal and stops where it fails.
 #![allow(clippy::print_stdout, clippy::print_stderr, clippy::expect_used)]
 #![allow(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 
-#[path = "../tests/liar/mod.rs"]
+#[path = "../tests/it/liar/mod.rs"]
 mod liar;
-#[path = "../tests/network/mod.rs"]
+#[path = "../tests/it/network/mod.rs"]
 mod network;
-#[path = "../tests/planted/mod.rs"]
+#[path = "../tests/it/planted/mod.rs"]
 mod planted;
-#[path = "../tests/script/mod.rs"]
+#[path = "../tests/it/script/mod.rs"]
 mod script;
 
 use std::collections::BTreeMap;
@@ -65,7 +65,7 @@ fn wanted() -> Wanted {
 
 /// Writes the seed and the invariant that were found into the table of the mutant, and the seed into that of the bugs.
 fn record(mutant: &Mutant, seed: u64, invariant: &str) {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/planted");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/planted");
     let place = format!("    {}, {:?}", mutant.name, mutant.network);
     let recorded = format!("{place} {}, \"{}\", ", mutant.seed, mutant.invariant);
     let found = format!("{place} {seed}, \"{invariant}\", ");

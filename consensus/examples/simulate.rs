@@ -1,6 +1,6 @@
 //! Runs seeds of the simulated network with the bare engine in every node: `cargo xtask simulate`, which says more.
 
-#[path = "../tests/network/mod.rs"]
+#[path = "../tests/it/network/mod.rs"]
 mod network;
 
 use std::process::ExitCode;

@@ -81,9 +81,9 @@
 //! * [`simulator`]: a network in one thread under every fault; after every step [`simulator::checkers`] hold the
 //!   invariants against it, and `simulator/duties` hold against each engine what it owes whatever the others do.
 //!   `cargo xtask simulate` runs as many seeds as one likes, and shows the trace of one.
-//! * `tests/scenarios/*.txt`: what must hold in each known bug of others, as transcripts; `tests/planted`: bugs that
+//! * `tests/scenarios/*.txt`: what must hold in each known bug of others, as transcripts; `tests/it/planted`: bugs that
 //!   the simulator must find by a seed and that a scenario must show (`cargo xtask mutants` searches both anew);
-//!   `tests/simulation.rs`: seeds that must find none.
+//!   `tests/it/simulation.rs`: seeds that must find none.
 //!
 //! ## What is absent on purpose
 //!

@@ -14,7 +14,7 @@
 )]
 
 mod core_time;
-#[path = "../tests/network/mod.rs"]
+#[path = "../tests/it/network/mod.rs"]
 mod network;
 
 use std::collections::{HashMap, HashSet};

@@ -10,9 +10,9 @@
     clippy::print_stdout
 )]
 
-#[path = "../tests/receipts/chain.rs"]
+#[path = "../tests/it/chain.rs"]
 mod chain;
-#[path = "../tests/network/mod.rs"]
+#[path = "../tests/it/network/mod.rs"]
 mod network;
 
 use std::time::Instant;

@@ -15,7 +15,7 @@
 )]
 
 mod core_time;
-#[path = "../tests/network/mod.rs"]
+#[path = "../tests/it/network/mod.rs"]
 mod network;
 
 use std::path::Path;

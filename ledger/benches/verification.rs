@@ -14,7 +14,7 @@
     clippy::panic
 )]
 
-#[path = "../tests/network/mod.rs"]
+#[path = "../tests/it/network/mod.rs"]
 mod network;
 
 use std::collections::BTreeMap;

@@ -10,25 +10,25 @@
     dead_code
 )] // made of the parts of a test, which stops where it fails and prints more
 
-#[path = "../tests/simulation/clients.rs"]
+#[path = "../tests/it/simulation/clients.rs"]
 mod clients;
-#[path = "../tests/simulation/derived.rs"]
+#[path = "../tests/it/simulation/derived.rs"]
 mod derived;
-#[path = "../../consensus/tests/network/fleet.rs"]
+#[path = "../../consensus/tests/it/network/fleet.rs"]
 mod fleet;
-#[path = "../tests/founding/mod.rs"]
+#[path = "../tests/it/founding/mod.rs"]
 mod founding;
-#[path = "../tests/simulation/host.rs"]
+#[path = "../tests/it/simulation/host.rs"]
 mod host;
-#[path = "../../consensus/tests/network/hunt.rs"]
+#[path = "../../consensus/tests/it/network/hunt.rs"]
 mod hunt;
-#[path = "../tests/simulation/image.rs"]
+#[path = "../tests/it/simulation/image.rs"]
 mod image;
-#[path = "../tests/simulation/network.rs"]
+#[path = "../tests/it/simulation/network.rs"]
 mod network;
-#[path = "../tests/simulation/record.rs"]
+#[path = "../tests/it/simulation/record.rs"]
 mod record;
-#[path = "../tests/simulation/worker.rs"]
+#[path = "../tests/it/simulation/worker.rs"]
 mod worker;
 
 use std::process::ExitCode;

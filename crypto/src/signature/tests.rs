@@ -1,4 +1,4 @@
-//! The vectors of RFC 8032 and of Wycheproof, which sign messages of any length. Crafted ones: `tests/zip215.rs`.
+//! The vectors of RFC 8032 and of Wycheproof, which sign messages of any length. Crafted ones: `tests/it/zip215.rs`.
 
 use ed25519_zebra::batch;
 use wycheproof::TestResult;

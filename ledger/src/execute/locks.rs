@@ -3,7 +3,7 @@
 //! Invariants: every lock has a queue in block order, complete before anything runs; it is granted to the front of its
 //! queue, alone or to all who share it there; it is held until its transaction is over. So a transaction waits for
 //! earlier ones only (no circle of waiting, hence no deadlock, and the first one not done is always free to run), and
-//! those in conflict run in the order of the block. Leaves running them to `crew`; `tests/interleavings.rs` compiles
+//! those in conflict run in the order of the block. Leaves running them to `crew`; the loom test compiles
 //! this very file with the types of a checker of interleavings.
 
 use super::sync::{AtomicUsize, Ordering};

@@ -15,7 +15,7 @@
 #[path = "../../src/network/identity.rs"]
 mod identity;
 mod ledger;
-#[path = "../../../ledger/tests/network/mod.rs"]
+#[path = "../../../ledger/tests/it/network/mod.rs"]
 #[expect(unexpected_cfgs, reason = "the ledger's features are not known here")]
 mod network;
 

@@ -24,7 +24,7 @@ pub(crate) fn run(root: &Path, name: &str, seeds: u64, record: bool) -> anyhow::
     println!("$ {}", command::shown(&cargo));
     ensure!(
         command::succeeds(&mut cargo)?,
-        "a mutant survives or is killed by something else than what is recorded in consensus/tests/planted"
+        "a mutant survives or is killed by something else than what is recorded in consensus/tests/it/planted"
     );
     Ok(())
 }

@@ -1,0 +1,45 @@
+//! Integration tests of `quipu-ledger`, in one binary so that shared code is compiled and linked once.
+#![allow(
+    clippy::arithmetic_side_effects,
+    clippy::cast_possible_truncation,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    clippy::print_stderr,
+    clippy::result_large_err,
+    clippy::unwrap_used,
+    unreachable_pub,
+    reason = "test code: a panic is a test failure"
+)]
+
+// Fixtures and harnesses.
+#[cfg(feature = "store")]
+mod chain;
+#[cfg(feature = "store")]
+mod lies;
+mod model;
+mod network;
+mod python;
+mod state;
+
+// Tests.
+mod backup;
+mod certificates;
+mod copies;
+mod decoding;
+mod execute;
+mod export;
+mod forgery;
+mod forks;
+mod interleavings;
+mod levels;
+mod parallel;
+mod power_cut;
+mod proofs;
+mod receipts;
+mod rules;
+mod snapshot;
+mod sources;
+mod store;
+mod tampering;
+mod vectors;

@@ -1,0 +1,277 @@
+//! A store is filled from others: by those that tell the truth, by those that do not, and through every interruption.
+#![cfg(feature = "store")]
+
+use crate::chain;
+mod deceit;
+mod joining;
+use crate::network;
+mod pruning;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use network::filled::{Filled, fill_to};
+use network::*;
+use quipu_crypto::id::{Height, Incarnation, Slot, Term};
+use quipu_crypto::key::SecretKey;
+use quipu_ledger::block::Block;
+use quipu_ledger::rules::ChainTip;
+use quipu_ledger::snapshot::{
+    Arrival, ArrivalError, Assembled, Deceit, HeaderRun, Image, Past, PastBlock, SignedManifest, Wanted,
+};
+use quipu_ledger::store::record::{Family, VoteRecord};
+use quipu_ledger::store::{Executor, LogChange, Store, StoreOptions, Workers};
+use quipu_ledger::verify::{self, VerifyOptions};
+use tempfile::TempDir;
+
+/// The chain that is offered: longer than transactions are remembered, and executed to its end.
+const LAST: Height = Height(208);
+
+/// A node that has everything.
+struct Source {
+    _dir: TempDir,
+    store: Store,
+    filled: Filled,
+}
+
+fn small() -> StoreOptions {
+    StoreOptions {
+        block_cache: 1 << 20,
+        write_buffers: 4 << 20,
+        ..StoreOptions::default()
+    }
+}
+
+fn source() -> &'static Source {
+    static SOURCE: OnceLock<Source> = OnceLock::new();
+    SOURCE.get_or_init(|| {
+        let dir = tempfile::tempdir().unwrap();
+        let filled = fill_to(dir.path(), LAST, LAST);
+        let store = Store::open_with(dir.path(), &small()).unwrap();
+        for height in [40, 41, 90, 150, LAST.get()] {
+            certify(&store, &filled, Height(height));
+        }
+        Source {
+            _dir: dir,
+            store,
+            filled,
+        }
+    })
+}
+
+fn certify(store: &Store, filled: &Filled, height: Height) {
+    let header = filled.blocks[usize::try_from(height.get()).unwrap()].header();
+    let signers = [(0, false, node_key(0)), (2, false, node_key(2))];
+    let certified = LogChange::Certify(certificate(header, header.term, &signers));
+    store.write_log(&[certified], false).unwrap();
+}
+
+/// What a peer sends; a liar changes it on the way.
+trait Peer {
+    fn key(&self) -> SecretKey {
+        node_key(1)
+    }
+    fn store(&self) -> &Store {
+        &source().store
+    }
+    fn manifest(&self, honest: SignedManifest) -> SignedManifest {
+        honest
+    }
+    fn chunk(&self, honest: Vec<u8>) -> Vec<u8> {
+        honest
+    }
+    fn headers(&self, honest: HeaderRun) -> HeaderRun {
+        honest
+    }
+    fn blocks(&self, honest: Vec<PastBlock>) -> Vec<PastBlock> {
+        honest
+    }
+}
+
+struct Honest;
+
+impl Peer for Honest {}
+
+/// A node that is new.
+struct Newcomer {
+    dir: TempDir,
+}
+
+impl Newcomer {
+    fn new() -> Self {
+        let newcomer = Self {
+            dir: tempfile::tempdir().unwrap(),
+        };
+        let genesis = &source().filled.genesis;
+        let store = Store::create_with(
+            &newcomer.data(),
+            genesis.header().network,
+            genesis,
+            Incarnation([9; 16]),
+            &small(),
+        );
+        let vote = VoteRecord {
+            term: Term(2),
+            voted_for: Some(Slot(2)),
+        };
+        let promises = [LogChange::Vote(vote), LogChange::Start(3)];
+        store.unwrap().write_log(&promises, true).unwrap();
+        std::fs::write(newcomer.data().join("incarnation.toml"), "mine").unwrap();
+        newcomer
+    }
+
+    fn data(&self) -> PathBuf {
+        self.dir.path().join("data")
+    }
+
+    fn store(&self) -> Store {
+        Store::open_with(&self.data(), &small()).unwrap()
+    }
+
+    fn arrival(&self, own: &Store) -> Arrival {
+        Arrival::open(&self.dir.path().join("arrival"), own, &small()).unwrap()
+    }
+
+    /// What a killed process leaves, and the next one finds: its files as they are while it runs.
+    fn killed(&self, arrival: Arrival, own: &Store) -> Arrival {
+        let (dir, left) = (self.dir.path().join("arrival"), self.dir.path().join("left"));
+        while !copy_all(&dir, &left) {
+            std::fs::remove_dir_all(&left).unwrap();
+        }
+        drop(arrival);
+        std::fs::remove_dir_all(&dir).unwrap();
+        std::fs::rename(left, dir).unwrap();
+        self.arrival(own)
+    }
+
+    /// Asks `peer` for everything, until it is whole or the peer is found out.
+    fn fetch(&self, own: &Store, mut arrival: Arrival, peer: &dyn Peer) -> Result<Arrival, (Arrival, Deceit)> {
+        loop {
+            let wanted = arrival.wanted().unwrap();
+            if wanted == Wanted::Nothing {
+                return match arrival.assemble(own, &small(), Workers::none()).unwrap() {
+                    Assembled::Whole(arrival) => Ok(arrival),
+                    Assembled::Deceived(arrival, signed, deceit) => {
+                        assert_eq!(signed.signer, peer.key().public(), "it is the signer's word");
+                        Err((arrival, deceit))
+                    }
+                };
+            }
+            match give(&mut arrival, &wanted, peer) {
+                Ok(()) => {}
+                Err(ArrivalError::Deceit(deceit)) => return Err((arrival, deceit)),
+                Err(other) => panic!("{other}"),
+            }
+        }
+    }
+
+    fn install(&self, own: Store, arrival: Arrival) {
+        arrival.install(own, &self.data(), &["incarnation.toml"]).unwrap();
+        assert!(!self.dir.path().join("arrival").exists());
+        let beside = std::fs::read_to_string(self.data().join("incarnation.toml"));
+        assert_eq!(beside.unwrap(), "mine");
+    }
+
+    /// Brings it up with an honest peer's help.
+    fn join(&self) -> Store {
+        let own = self.store();
+        let arrival = self.fetch(&own, self.arrival(&own), &Honest);
+        self.install(own, arrival.unwrap_or_else(|(_, deceit)| panic!("{deceit}")));
+        self.store()
+    }
+}
+
+/// Copies a folder; `false` where a file went or came meanwhile, as the database tidies up by itself.
+fn copy_all(from: &Path, to: &Path) -> bool {
+    let names = || -> BTreeSet<_> {
+        let entries = std::fs::read_dir(from).unwrap();
+        entries.map(|entry| entry.unwrap().file_name()).collect()
+    };
+    std::fs::create_dir(to).unwrap();
+    let before = names();
+    let copied = before.iter().all(|name| match from.join(name) {
+        folder if folder.is_dir() => copy_all(&folder, &to.join(name)),
+        file => std::fs::copy(file, to.join(name)).is_ok(),
+    });
+    copied && names() == before
+}
+
+/// Hands over what is wanted.
+fn give(arrival: &mut Arrival, wanted: &Wanted, peer: &dyn Peer) -> Result<(), ArrivalError> {
+    let store = peer.store();
+    match *wanted {
+        Wanted::Nothing => Ok(()),
+        Wanted::Manifest => {
+            let manifest = Image::take(store).unwrap().unwrap().manifest().clone();
+            arrival.add_manifest(peer.manifest(manifest.sign(&peer.key())), &peer.key().public())
+        }
+        Wanted::Chunk(hash) => {
+            let chunk = Image::take(store).unwrap().unwrap().chunk(hash).unwrap();
+            arrival.add_chunk(hash, &peer.chunk(chunk.unwrap_or_default()))
+        }
+        Wanted::Headers(first) => arrival.add_headers(peer.headers(store.header_run(first).unwrap().unwrap())),
+        Wanted::Blocks(first, last) => arrival.add_blocks(peer.blocks(store.past(first, last, 60_000).unwrap())),
+    }
+}
+
+/// Closes the gap with what `peer` sends.
+fn close_gap(store: &Store, peer: &dyn Peer) -> Result<(), ArrivalError> {
+    let mut past = Past::new(store.clone());
+    while let Some((first, last)) = past.wanted() {
+        past.add(peer.blocks(source().store.past(first, last, 30_000).unwrap()))?;
+    }
+    Ok(())
+}
+
+/// Record for record the same, but for digests that nobody could tell it.
+fn assert_equal(store: &Store, families: &[Family]) {
+    for family in families {
+        let mut theirs = source().store.records(*family).unwrap().map(Result::unwrap);
+        for (key, value) in store.records(*family).unwrap().map(Result::unwrap) {
+            let expected = theirs.next().unwrap();
+            assert_eq!(key, expected.0, "{family:?}");
+            assert!(value == expected.1 || *family == Family::Results, "{family:?} {key:?}");
+        }
+        assert!(theirs.next().is_none(), "{family:?} ends early");
+    }
+}
+
+fn report(dir: &Path) -> verify::Report {
+    verify::run(dir, &source().filled.genesis, VerifyOptions::default(), &mut |_| ()).unwrap()
+}
+
+fn assert_sound(dir: &Path) {
+    let report = report(dir);
+    assert_eq!((report.findings, report.height), (vec![], LAST));
+}
+
+const STATE: [Family; 3] = [Family::Headers, Family::State, Family::Recent];
+const ALL: [Family; 7] = [
+    Family::Headers,
+    Family::Bodies,
+    Family::State,
+    Family::Recent,
+    Family::Results,
+    Family::History,
+    Family::Transactions,
+];
+
+/// The end of a chain, with the blocks after the first one.
+fn tip_of(blocks: &[Block]) -> ChainTip {
+    let tip = ChainTip::genesis(&source().filled.genesis).unwrap();
+    blocks[1..].iter().fold(tip, |tip, block| tip.extend(block).unwrap())
+}
+
+/// A store with the first blocks of the chain, of which it has executed some.
+fn with_blocks(newcomer: &Newcomer, executed: u64, blocks: &[Block]) {
+    let store = newcomer.store();
+    let append: Vec<LogChange> = blocks.iter().cloned().map(LogChange::Append).collect();
+    store.write_log(&append, true).unwrap();
+    let mut executor = Executor::open(&store).unwrap();
+    for block in blocks.iter().filter(|block| block.header().height.get() <= executed) {
+        executor.execute(block).unwrap();
+    }
+    drop(executor);
+    store.flush().unwrap();
+}

@@ -1,0 +1,136 @@
+//! Copies that are made while the store is written: each is a whole store, and can be made that of another node.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+
+use quipu_crypto::id::{Height, Incarnation, Slot, Term};
+use quipu_ledger::store::record::{Family, PromiseRecord, SignedRecord, VoteRecord, meta};
+use quipu_ledger::store::{Executor, LogChange, Store};
+
+use super::crash::{chain, number, tiny};
+use crate::model::Model;
+use super::{append, assert_equal, create};
+
+#[test]
+fn a_copy_made_under_load_has_all_that_was_executed_and_nothing_in_parts() {
+    let dir = tempfile::tempdir().unwrap();
+    let (membership, blocks) = chain();
+    let blocks = &blocks[..600];
+    let store = create(&dir.path().join("store"), &blocks[0]);
+    let mut executor = Executor::open(&store).unwrap();
+    let (executed, done) = (AtomicU64::new(0), AtomicBool::new(false));
+    let mut model = Model::new(&blocks[0]);
+    let mut copies = 0;
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for some in blocks[1..].chunks(3) {
+                store.write_log(&append(some), true).unwrap();
+                for block in some {
+                    executor.execute(block).unwrap();
+                    executed.store(block.header().height.get(), Ordering::Release);
+                }
+            }
+            done.store(true, Ordering::Release);
+        });
+        let mut last = false;
+        while !last {
+            last = done.load(Ordering::Acquire);
+            let before = Height(executed.load(Ordering::Acquire));
+            let copy = dir.path().join(format!("copy-{copies}"));
+            store.checkpoint(&copy).unwrap();
+            copies += 1;
+
+            let copy = Store::open_with(&copy, &tiny()).unwrap();
+            let tip = number(copy.tip().height);
+            let (_, stored) = copy.blocks(Height(0), copy.tip().height, usize::MAX).unwrap();
+            assert_eq!(stored, blocks[..=tip]);
+            let there = copy.view().unwrap().height();
+            // No log has what was derived: without a flush it would be missing.
+            assert!(there >= before, "executed to {before}, the copy only to {there}");
+            for block in &blocks[number(model.last().height) + 1..=number(there)] {
+                model.execute(block, &membership);
+            }
+            assert_equal(&copy, &model);
+        }
+    });
+    assert!(copies > 5, "{copies} copies");
+}
+
+#[test]
+fn a_renewed_copy_has_promised_nothing_and_keeps_the_chain() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, blocks) = chain();
+    let store = create(&dir.path().join("store"), &blocks[0]);
+    store.write_log(&append(&blocks[1..60]), true).unwrap();
+    let mut executor = Executor::open(&store).unwrap();
+    for block in &blocks[1..50] {
+        executor.execute(block).unwrap();
+    }
+    let tip = store.tip();
+    let promise = PromiseRecord {
+        start: 3,
+        vote: Term(9),
+        accepted: tip,
+        accepted_in: Term(9),
+    };
+    let promised = [
+        LogChange::Vote(VoteRecord {
+            term: Term(9),
+            voted_for: Some(Slot(2)),
+        }),
+        LogChange::Start(4),
+        LogChange::Recover(Some(tip)),
+        LogChange::Signed(SignedRecord {
+            view: Term(1),
+            block: tip,
+        }),
+        LogChange::Remember { peer: Slot(0), promise },
+        LogChange::Remember {
+            peer: Slot(u32::MAX),
+            promise,
+        },
+        LogChange::CommitHint(Height(55)),
+    ];
+    store.write_log(&promised, true).unwrap();
+    let before = store.standing().unwrap();
+    let copy = dir.path().join("copy");
+    store.checkpoint(&copy).unwrap();
+    Store::renew(&copy, Incarnation([8; 16])).unwrap();
+
+    let copy = Store::open(&copy).unwrap();
+    let renewed = copy.standing().unwrap();
+    assert_eq!(
+        (renewed.incarnation, before.incarnation),
+        (Incarnation([8; 16]), Incarnation([5; 16]))
+    );
+    assert_eq!((renewed.tip, renewed.executed), (before.tip, Height(49)));
+    let keys: Vec<String> = copy
+        .records(Family::Meta)
+        .unwrap()
+        .map(|record| String::from_utf8(record.unwrap().0.into()).unwrap())
+        .collect();
+    let kept = [
+        "commit",
+        "executed",
+        "format",
+        "frontier",
+        "incarnation",
+        "lattice",
+        "network",
+        "vote",
+    ];
+    assert_eq!(keys, kept);
+    // It has voted for nobody, and is not behind its own chain.
+    let vote = VoteRecord {
+        term: tip.term,
+        voted_for: None,
+    };
+    assert_eq!(copy.vote().unwrap(), vote);
+    assert_eq!(store.starts().unwrap(), 4, "the store itself is as it was");
+    assert!(
+        store
+            .records(Family::Meta)
+            .unwrap()
+            .any(|record| record.unwrap().0.starts_with(meta::PROMISE))
+    );
+}

@@ -1,0 +1,67 @@
+//! The HTTP API of real nodes, as callers meet it: what it serves, whom it refuses, how the chain is followed, and that
+//! whoever misbehaves harms nobody else.
+
+mod abuse;
+mod events;
+mod fuzz;
+use crate::processes;
+mod routes;
+mod rules;
+mod web;
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use processes::{Processes, free_address, put};
+use quipu_ledger::transaction::SignedTransaction;
+use quipu_node::http::settings::Settings;
+use serde_json::Value;
+
+/// A network whose first node serves HTTP.
+struct Served {
+    network: Processes,
+    address: SocketAddr,
+}
+
+impl Served {
+    fn start(nodes: usize, tune: impl Fn(&mut Settings)) -> Self {
+        Self::start_in(nodes, |_| {}, tune)
+    }
+
+    /// The same; `place` prepares the first node's directory.
+    fn start_in(nodes: usize, place: impl Fn(&Path), tune: impl Fn(&mut Settings)) -> Self {
+        let address = free_address();
+        let first = std::cell::Cell::new(true);
+        let mut network = Processes::make(
+            nodes,
+            |_| {},
+            |config| {
+                if first.replace(false) {
+                    let mut settings = Settings::local(address.port());
+                    tune(&mut settings);
+                    config.http = Some(settings);
+                }
+            },
+        );
+        place(&network.dir(0));
+        (0..nodes).for_each(|node| network.launch(node));
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        runtime.block_on(async {
+            let client = network.client();
+            network.converged(&client).await;
+            client.close().await;
+        });
+        Self { network, address }
+    }
+
+    /// A transaction of the member `client` that sets a key.
+    fn put(&self, key: &str, value: &str) -> SignedTransaction {
+        put(&self.network.client_key, self.network.genesis.network_id(), key, value)
+    }
+
+    /// Submits it, and answers with what came of it.
+    fn submit(&self, transaction: &SignedTransaction) -> Value {
+        let kind = [("Content-Type", "application/octet-stream")];
+        web::ask(self.address, "POST /v1/transactions", &kind, transaction.bytes()).expect(200)
+    }
+}

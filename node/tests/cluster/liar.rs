@@ -1,0 +1,157 @@
+//! The key of one node of a real network is in the hands of a test, which shows the others a second history. They name
+//! the node, keep what convinces everybody else, and go on.
+
+use std::collections::BTreeSet;
+use std::future::{Future, ready};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::processes::{Processes, put};
+use quipu_consensus::output::Class;
+use quipu_crypto::id::Slot;
+use quipu_crypto::key::{PublicKey, SecretKey};
+use quipu_crypto::key_file;
+use quipu_ledger::block::Block;
+use quipu_ledger::certificate::Certificate;
+use quipu_ledger::evidence::{Evidence, SignedHeader};
+use quipu_ledger::vote::EngineId;
+use quipu_node::client::Client;
+use quipu_node::client_protocol::{Answer, Call, CloseCode, Unavailable};
+use quipu_node::config::KEY_FILE;
+use quipu_node::network::{CallHandler, Directory, Network, NetworkSettings, PeerAddress, PeerEvent, encode_frame};
+use quipu_node::peer_protocol::PeerFrame;
+use quipu_node::reply::Reply;
+use tokio::sync::{mpsc, watch};
+
+const WAIT: Duration = Duration::from_secs(10);
+
+/// The adversary serves no clients.
+struct Silent;
+
+impl CallHandler for Silent {
+    fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Reply) {
+        reply.give(Answer::Unavailable(Unavailable::Busy));
+    }
+
+    fn call(&self, _: PublicKey, _: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
+        Box::pin(ready(Answer::Unavailable(Unavailable::Busy)))
+    }
+}
+
+/// A block that `proposer` made, as any member can read it.
+async fn block_by(client: &Client, proposer: Slot) -> Block {
+    let Ok(Answer::Block { block: Some(bytes), .. }) = client.call(Call::Block { height: None }, WAIT).await else {
+        panic!("no block")
+    };
+    let mut block = Block::decode(&bytes).unwrap();
+    while block.header().proposer != proposer {
+        let height = block.header().height.previous();
+        let Ok(Answer::Block { block: Some(bytes), .. }) = client.call(Call::Block { height }, WAIT).await else {
+            panic!("no block {height:?}")
+        };
+        block = Block::decode(&bytes).unwrap();
+    }
+    block
+}
+
+/// The same place in another history, signed with the node's own key.
+fn another(block: &Block, key: &SecretKey) -> PeerFrame {
+    let mut header = block.header().clone();
+    header.time = header.time.next();
+    let hash = header.hash();
+    let certificate = Certificate {
+        engine: EngineId::Raft,
+        view: header.term,
+        height: header.height,
+        hash,
+        membership: header.membership,
+        signatures: Vec::new(),
+    };
+    let signature = key.sign(&hash);
+    PeerFrame::Certified {
+        certificate: Box::new(certificate),
+        header: Some(Box::new(SignedHeader { header, signature })),
+    }
+}
+
+/// Takes the place of a node that does not run, and says `frame` to whoever lets it in, until `done`.
+async fn speak_as(network: &Processes, node: usize, frame: &PeerFrame, done: impl Future<Output = ()>) {
+    let membership = network.genesis.membership();
+    let own = &membership.nodes[node];
+    let key = key_file::read(&network.dir(node).join(KEY_FILE), None).unwrap();
+    let peers = membership.nodes.iter().filter(|peer| peer.slot != own.slot);
+    let directory = Directory {
+        peers: peers
+            .map(|peer| PeerAddress {
+                slot: peer.slot,
+                key: peer.key,
+                address: peer.address.clone(),
+            })
+            .collect(),
+        members: BTreeSet::new(),
+    };
+    let settings = NetworkSettings::new(own.address.parse().unwrap(), own.slot, network.genesis.network_id());
+    let (events, mut heard) = mpsc::channel(64);
+    let (_keep, directory) = watch::channel(Arc::new(directory));
+    let listens = Network::start(settings, &key, directory, events, Arc::new(Silent)).unwrap();
+    let peers = listens.peers();
+    let frame = encode_frame(frame);
+    let speaks = async {
+        while let Some(event) = heard.recv().await {
+            if let PeerEvent::Up { slot, session } = event {
+                assert!(peers.send(slot, session, Class::Control, frame.clone()));
+            }
+        }
+    };
+    tokio::select! {
+        () = speaks => panic!("the adversary hears nothing any more"),
+        () = done => {}
+    }
+    listens.close(CloseCode::Stopping).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_signs_a_second_history_is_named_by_all_others_and_they_go_on() {
+    let mut network = Processes::start(3);
+    network.lies = true;
+    let client = network.client();
+    let id = network.genesis.network_id();
+    let leader = network.converged(&client).await[0].leader.unwrap();
+    let first = put(&network.client_key, id, "key", "first history");
+    client.submit(&first, WAIT).await.unwrap();
+    let own = block_by(&client, leader).await;
+    let nodes = &network.genesis.membership().nodes;
+    let liar = nodes.iter().position(|node| node.slot == leader).unwrap();
+    let name = nodes[liar].name.clone();
+    network.kill(liar);
+    let key = key_file::read(&network.dir(liar).join(KEY_FILE), None).unwrap();
+
+    let others: Vec<usize> = (0..3).filter(|node| *node != liar).collect();
+    let named = async {
+        for node in &others {
+            let status = network.status_of(&client, *node, "accusing", |status| !status.accused.is_empty());
+            let accused = status.await.accused.remove(0);
+            assert_eq!(accused.slot, leader);
+            let evidence = Evidence::decode(&std::fs::read(&accused.file).unwrap()).unwrap();
+            let guilty = evidence.verify(&network.genesis.block()).unwrap();
+            assert_eq!(
+                (guilty.node.node.as_str(), guilty.to_string()),
+                (name.as_str(), accused.lie)
+            );
+        }
+    };
+    speak_as(&network, liar, &another(&own, &key), named).await;
+    let second = put(&network.client_key, id, "key", "the only history");
+    let answer = client.submit(&second, WAIT).await.unwrap();
+    assert!(matches!(answer, Answer::Executed(_)), "{answer:?}");
+
+    // A node that starts again knows still what it can prove.
+    network.stop(others[0]);
+    network.launch(others[0]);
+    let status = network.status_of(&client, others[0], "accusing still", |status| {
+        !status.accused.is_empty()
+    });
+    assert_eq!(status.await.accused[0].slot, leader);
+    client.close().await;
+}

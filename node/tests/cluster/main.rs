@@ -1,0 +1,27 @@
+//! Tests that start real `quipu-node` processes. Tests of replicas inside one process are in `../it`.
+#![allow(
+    clippy::arithmetic_side_effects,
+    clippy::cast_possible_truncation,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    clippy::print_stdout,
+    clippy::unwrap_used,
+    reason = "test code: a panic is a test failure"
+)]
+
+// Fixtures and harnesses.
+#[path = "../it/asking/mod.rs"]
+mod asking;
+mod history;
+mod lab;
+mod processes;
+
+// Tests.
+mod disk;
+mod http;
+mod liar;
+mod network_faults;
+mod operations;
+mod service;
+mod snapshot;

@@ -1,0 +1,255 @@
+//! What operators see of real nodes: health, metrics, logs, and what a supervisor is told.
+
+use crate::processes;
+mod reference;
+mod supervisor;
+mod upgrade;
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+use processes::{Processes, free_address, put};
+use quipu_node::client_protocol::Answer;
+use quipu_node::config::ConfigFile;
+use quipu_node::http::settings::{Settings, Tls, Token};
+use quipu_node::operations::metrics::CATALOGUE;
+use quipu_node::start;
+
+/// An answer of the operations endpoint.
+#[derive(Debug)]
+struct Told {
+    status: u16,
+    head: String,
+    body: String,
+}
+
+/// Sends these bytes, and reads until the other side closes.
+fn exchange(address: SocketAddr, request: &[u8]) -> Option<Told> {
+    let mut stream = TcpStream::connect(address).ok()?;
+    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    // Whoever is refused early may have closed before it has read everything.
+    let _ = stream.write_all(request);
+    let mut answer = Vec::new();
+    let _ = stream.read_to_end(&mut answer);
+    let answer = String::from_utf8(answer).unwrap();
+    let (head, body) = answer.split_once("\r\n\r\n")?;
+    let status = head.split(' ').nth(1)?.parse().ok()?;
+    Some(Told {
+        status,
+        head: head.to_owned(),
+        body: body.to_owned(),
+    })
+}
+
+/// By a name that it is not called by: whoever only looks may use any.
+fn question(path: &str) -> String {
+    format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+}
+
+fn get(address: SocketAddr, path: &str) -> Told {
+    exchange(address, question(path).as_bytes()).expect("an answer")
+}
+
+/// Asks again until the answer has this status and holds this text.
+fn wait_for(address: SocketAddr, path: &str, status: u16, text: &str) {
+    let begun = Instant::now();
+    loop {
+        let told = exchange(address, question(path).as_bytes());
+        if told
+            .as_ref()
+            .is_some_and(|told| told.status == status && told.body.contains(text))
+        {
+            return;
+        }
+        assert!(
+            begun.elapsed() < Duration::from_secs(60),
+            "{path}: not {status} with '{text}': {told:?}"
+        );
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+/// A network whose nodes tell operators of themselves, and where.
+fn watched(count: usize) -> (Processes, Vec<SocketAddr>) {
+    let addresses: Vec<SocketAddr> = (0..count).map(|_| free_address()).collect();
+    let next = std::cell::Cell::new(0);
+    let tune = |config: &mut ConfigFile| {
+        config.operations.listen = Some(addresses[next.replace(next.get() + 1)]);
+        config.operations.tokens = vec![Token {
+            name: "tester".to_owned(),
+            sha256: ring::digest::digest(&ring::digest::SHA256, b"secret")
+                .as_ref()
+                .try_into()
+                .unwrap(),
+        }];
+    };
+    let network = Processes::make(count, |_| {}, tune);
+    (network, addresses)
+}
+
+/// The value of a metric without labels, or with exactly these.
+fn value(metrics: &str, name: &str) -> f64 {
+    let line = metrics.lines().find_map(|line| line.strip_prefix(&format!("{name} ")));
+    line.unwrap_or_else(|| panic!("no {name} in {metrics}"))
+        .parse()
+        .unwrap()
+}
+
+#[test]
+fn a_node_says_that_it_is_ready_or_which_part_fails() {
+    let (mut network, addresses) = watched(3);
+    network.launch(0);
+    wait_for(addresses[0], "/livez", 200, "true");
+    wait_for(addresses[0], "/readyz", 503, r#""part":"leader""#);
+    let told = get(addresses[0], "/readyz");
+    assert!(
+        told.head.contains("application/json") && told.body.contains("no leader is known"),
+        "{told:?}"
+    );
+    (1..3).for_each(|node| network.launch(node));
+    for address in &addresses {
+        wait_for(*address, "/readyz", 200, "true");
+    }
+    (1..3).for_each(|node| network.kill(node));
+    wait_for(addresses[0], "/readyz", 503, r#""part":"leader""#);
+    assert_eq!(get(addresses[0], "/livez").status, 200, "a new start would not help it");
+}
+
+#[test]
+fn every_metric_is_there_and_says_what_happened() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let (mut network, addresses) = watched(3);
+    (0..3).for_each(|node| network.launch(node));
+    let (key, id) = (network.client_key.clone(), network.genesis.network_id());
+    let executed = runtime.block_on(async {
+        let client = network.client();
+        for round in 0..20 {
+            let transaction = put(&key, id, "colour", &round.to_string());
+            let answer = client.submit(&transaction, Duration::from_secs(60)).await;
+            assert!(matches!(answer, Ok(Answer::Executed(_))), "{answer:?}");
+        }
+        network.converged(&client).await[0].executed.height
+    });
+    let all: Vec<String> = addresses.iter().map(|address| get(*address, "/metrics").body).collect();
+    for metrics in &all {
+        assert!(metrics.ends_with("# EOF\n"));
+        for metric in CATALOGUE.iter().filter(|metric| metric.name != "quipu_arrival_left") {
+            let family = metric.name.strip_suffix("_total").unwrap_or(metric.name);
+            let described = format!(
+                "# HELP {family} {}\n# TYPE {family} {}\n",
+                metric.help,
+                metric.kind.name()
+            );
+            assert!(metrics.contains(&described), "{family}: {metrics}");
+            let samples = metrics.lines().filter(|line| line.starts_with(metric.name)).count();
+            assert!(samples > 0, "no value of {}", metric.name);
+        }
+        assert_eq!(value(metrics, "quipu_executed_height"), executed.get() as f64);
+        assert_eq!(value(metrics, r#"quipu_transactions_total{result="applied"}"#), 20.0);
+        assert_eq!(value(metrics, r#"quipu_transactions_total{result="failed"}"#), 0.0);
+        assert_eq!(value(metrics, r#"quipu_stage_seconds_count{stage="execution"}"#), 20.0);
+        assert_eq!(
+            value(metrics, r#"quipu_stage_seconds_bucket{le="+Inf",stage="execution"}"#),
+            20.0
+        );
+        assert!(value(metrics, "quipu_store_bytes{in=\"buffers\"}") > 0.0);
+        assert!(value(metrics, "quipu_disk_free_bytes") > value(metrics, "quipu_disk_floor_bytes"));
+        assert_eq!(metrics.matches("quipu_peer_connected{").count(), 2);
+    }
+    let leaders: f64 = all.iter().map(|metrics| value(metrics, "quipu_is_leader")).sum();
+    assert_eq!(leaders, 1.0);
+}
+
+#[test]
+fn the_log_filter_is_changed_from_this_machine_or_with_a_token_and_by_no_web_page() {
+    let (mut network, addresses) = watched(1);
+    network.launch(0);
+    let address = addresses[0];
+    wait_for(address, "/readyz", 200, "true");
+    let put = |headers: &str, body: &str| {
+        let length = body.len();
+        let request =
+            format!("PUT /log HTTP/1.1\r\nConnection: close\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
+        exchange(address, request.as_bytes()).unwrap().status
+    };
+    assert_eq!(put("Host: ledger.example\r\n", "trace"), 421);
+    assert_eq!(
+        put("Host: localhost\r\nOrigin: http://ledger.example\r\n", "trace"),
+        403
+    );
+    assert_eq!(put("Host: localhost\r\nAuthorization: Bearer guess\r\n", "trace"), 401);
+    assert_eq!(
+        put("Host: ledger.example\r\nAuthorization: Bearer secret\r\n", "warn"),
+        200
+    );
+    assert_eq!(put("Host: localhost\r\n", "info"), 200);
+    assert_eq!(put("Host: localhost\r\n", "quipu_node=loud"), 400);
+    assert_eq!(put("Host: localhost\r\n", &"a".repeat(10_000)), 413);
+    assert!(get(address, "/log").body.contains(r#""filter":"info""#));
+    assert!(!network.logged(0).contains("DEBUG"));
+    assert_eq!(put("Host: localhost\r\n", "info,quipu_node::http=debug"), 200);
+    assert!(get(address, "/log").body.contains("quipu_node::http=debug"));
+    // What is no request is worth a line at that level.
+    exchange(address, b"nonsense\r\n\r\n");
+    let begun = Instant::now();
+    while !network.logged(0).contains("DEBUG") {
+        assert!(begun.elapsed() < Duration::from_secs(20), "{}", network.logged(0));
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn who_asks_badly_or_never_ends_costs_only_its_own_connection() {
+    let (mut network, addresses) = watched(1);
+    network.launch(0);
+    let address = addresses[0];
+    wait_for(address, "/readyz", 200, "true");
+    assert_eq!(get(address, "/").status, 404);
+    assert_eq!(get(address, "/metrics/../../etc/passwd").status, 404);
+    assert_eq!(
+        exchange(address, b"DELETE /log HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+            .unwrap()
+            .status,
+        405
+    );
+    let long = format!(
+        "GET /livez HTTP/1.1\r\nHost: x\r\nCookie: {}\r\n\r\n",
+        "a".repeat(1 << 20)
+    );
+    let told = exchange(address, long.as_bytes());
+    assert!(told.is_none_or(|told| told.status == 431));
+    // Each begins a request and never ends it.
+    let silent: Vec<TcpStream> = (0..40)
+        .map(|_| {
+            let mut stream = TcpStream::connect(address).unwrap();
+            stream.write_all(b"GET /livez HTTP/1.1\r\nHost").unwrap();
+            stream
+        })
+        .collect();
+    wait_for(address, "/readyz", 200, "true");
+    drop(silent);
+}
+
+#[test]
+fn what_would_end_a_node_later_is_said_before_it_starts() {
+    let refused = |tune: &dyn Fn(&mut ConfigFile)| {
+        let network = Processes::make(1, |_| {}, tune);
+        let checked = start::prepare(&network.dir(0), None).map(drop);
+        checked.unwrap_err().to_string()
+    };
+    let missing = refused(&|config| {
+        config.operations.listen = Some(free_address());
+        config.operations.tls = Some(Tls {
+            certificate: "missing.pem".into(),
+            key: "missing.key".into(),
+        });
+    });
+    assert!(missing.contains("missing.pem"), "{missing}");
+    let shared = refused(&|config| {
+        let address = free_address();
+        config.operations.listen = Some(address);
+        config.http = Some(Settings::local(address.port()));
+    });
+    assert!(shared.contains("give another port"), "{shared}");
+}

@@ -1,0 +1,228 @@
+//! The references in `docs/` say what the code does: each is written from the code, and compared with the file here.
+//!
+//! After a change: `cargo test -p quipu-node --release --test cluster reference -- --ignored` writes them anew.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use quipu_node::init;
+use quipu_node::operations::metrics::CATALOGUE;
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap()
+}
+
+/// The first paragraphs of a doc comment as running text, as they stand in a table.
+fn text(attributes: &[syn::Attribute]) -> String {
+    let lines = attributes.iter().filter_map(|attribute| match &attribute.meta {
+        syn::Meta::NameValue(meta) if meta.path.is_ident("doc") => match &meta.value {
+            syn::Expr::Lit(syn::ExprLit {
+                lit: syn::Lit::Str(line),
+                ..
+            }) => Some(line.value().trim().to_owned()),
+            _ => None,
+        },
+        _ => None,
+    });
+    lines.collect::<Vec<_>>().join(" ").replace('|', "\\|")
+}
+
+/// Every struct of the crate that is read from a file, by name.
+fn structs(dir: &Path, found: &mut BTreeMap<String, syn::ItemStruct>) {
+    for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
+        let path = entry.path();
+        if path.is_dir() {
+            structs(&path, found);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let file = syn::parse_file(&fs::read_to_string(&path).unwrap()).unwrap();
+            for item in file.items {
+                let syn::Item::Struct(item) = item else { continue };
+                // What is on disk or in `node.toml` refuses unknown fields.
+                let strict = item.attrs.iter().any(|attribute| match &attribute.meta {
+                    syn::Meta::List(list) => list.tokens.to_string().contains("deny_unknown_fields"),
+                    _ => false,
+                });
+                if strict && matches!(item.vis, syn::Visibility::Public(_)) {
+                    let before = found.insert(item.ident.to_string(), item);
+                    assert!(before.is_none(), "two sections of one name: {}", before.unwrap().ident);
+                }
+            }
+        }
+    }
+}
+
+/// A part of the configuration that has fields of its own.
+struct Section<'a> {
+    /// As in `[http.tls]`.
+    path: String,
+    /// Whether there can be several: `[[contacts]]`.
+    many: bool,
+    item: &'a syn::ItemStruct,
+}
+
+/// The section that a field holds, where it holds one: itself, perhaps, or in a list.
+fn held<'a>(field: &syn::Field, path: &str, sections: &'a BTreeMap<String, syn::ItemStruct>) -> Option<Section<'a>> {
+    let (mut kind, mut many) = (&field.ty, false);
+    loop {
+        let syn::Type::Path(named) = kind else { return None };
+        let last = named.path.segments.last().unwrap();
+        let inner = match &last.arguments {
+            syn::PathArguments::AngleBracketed(inner) => inner.args.first(),
+            _ => None,
+        };
+        match inner {
+            Some(syn::GenericArgument::Type(inner)) => (kind, many) = (inner, many || last.ident == "Vec"),
+            _ => {
+                let item = sections.get(&last.ident.to_string())?;
+                let name = field.ident.as_ref().unwrap();
+                let path = if path.is_empty() {
+                    name.to_string()
+                } else {
+                    format!("{path}.{name}")
+                };
+                return Some(Section { path, many, item });
+            }
+        }
+    }
+}
+
+/// Describes a section, and those in it.
+fn describe(page: &mut String, section: &Section, defaults: &toml::Table, known: &BTreeMap<String, syn::ItemStruct>) {
+    let Section { path, many, item } = section;
+    if !path.is_empty() {
+        let name = if *many {
+            format!("[[{path}]]")
+        } else {
+            format!("[{path}]")
+        };
+        write!(page, "\n## `{name}`\n\n{}\n\n", text(&item.attrs)).unwrap();
+    }
+    page.push_str("| field | default | meaning |\n| --- | --- | --- |\n");
+    let mut inner = Vec::new();
+    for field in &item.fields {
+        let name = field.ident.as_ref().unwrap().to_string();
+        if let Some(section) = held(field, path, known) {
+            inner.push((section, defaults.get(&name).and_then(toml::Value::as_table).cloned()));
+            continue;
+        }
+        let default = defaults
+            .get(&name)
+            .map_or_else(|| "none".to_owned(), |value| format!("`{value}`"));
+        writeln!(page, "| `{name}` | {default} | {} |", text(&field.attrs)).unwrap();
+    }
+    for (section, defaults) in inner {
+        describe(page, &section, &defaults.unwrap_or_default(), known);
+    }
+}
+
+fn configuration() -> String {
+    let mut known = BTreeMap::new();
+    structs(&root().join("node/src"), &mut known);
+    let file = known.remove("ConfigFile").unwrap();
+    let config = init::usual("0.0.0.0:7400".parse().unwrap());
+    let defaults: toml::Table = toml::from_str(&config.to_toml()).unwrap();
+    let mut page = "# `node.toml`\n\nThe configuration of a node, in its directory. `quipu-node init` writes one with \
+                    the defaults that stand here, `quipu-node config check\n--dir DIR` reads one without starting \
+                    anything, and names what is wrong. A field that is left away has its default; one that is\nnot \
+                    known here is an error. Changes count from the next start on.\n\n"
+        .to_owned();
+    let whole = Section {
+        path: String::new(),
+        many: false,
+        item: &file,
+    };
+    describe(&mut page, &whole, &defaults, &known);
+    page
+}
+
+fn metrics() -> String {
+    let mut page = "# Metrics\n\nWhat a node tells at `/metrics` of its operations address (`[operations]` in \
+                    `node.toml`), as OpenMetrics. Counters begin at 0 with\nthe process. A node that still starts has \
+                    those of its process only.\n\n| metric | type | labels | meaning |\n| --- | --- | --- | --- |\n"
+        .to_owned();
+    for metric in CATALOGUE {
+        let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
+        let (kind, labels) = (metric.kind.name(), labels.join(", "));
+        writeln!(page, "| `{}` | {kind} | {labels} | {} |", metric.name, metric.help).unwrap();
+    }
+    page
+}
+
+#[test]
+fn the_references_say_what_the_code_does() {
+    let advice = "write them anew: cargo test -p quipu-node --release --test cluster reference -- --ignored";
+    assert!(
+        read("docs/configuration.md") == configuration(),
+        "docs/configuration.md is behind the code; {advice}"
+    );
+    assert!(
+        read("docs/metrics.md") == metrics(),
+        "docs/metrics.md is behind the code; {advice}"
+    );
+}
+
+#[test]
+#[ignore = "writes the references"]
+fn write_the_references() {
+    fs::write(root().join("docs/configuration.md"), configuration()).unwrap();
+    fs::write(root().join("docs/metrics.md"), metrics()).unwrap();
+}
+
+/// The metrics that a text speaks of, as they are described: a histogram has three names.
+fn spoken_of(text: &str) -> BTreeSet<String> {
+    let words = text.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
+    // The crate has its name in log filters.
+    let names = words.filter(|word| word.starts_with("quipu_") && *word != "quipu_node");
+    let parts = ["_bucket", "_count", "_sum"];
+    let whole = |name: &str| {
+        parts
+            .iter()
+            .find_map(|part| name.strip_suffix(part))
+            .unwrap_or(name)
+            .to_owned()
+    };
+    names.map(whole).collect()
+}
+
+#[test]
+fn whatever_metric_is_looked_at_exists() {
+    let known: BTreeSet<String> = CATALOGUE.iter().map(|metric| metric.name.to_owned()).collect();
+    for file in [
+        "node/packaging/prometheus/alerts.yml",
+        "node/packaging/prometheus/alerts.test.yml",
+        "node/packaging/grafana/quipu.json",
+        "docs/operating.md",
+    ] {
+        let spoken_of = spoken_of(&read(file));
+        assert!(!spoken_of.is_empty(), "{file}");
+        let unknown: Vec<&String> = spoken_of.difference(&known).collect();
+        assert!(unknown.is_empty(), "{file} looks at what no node tells: {unknown:?}");
+    }
+}
+
+#[test]
+fn the_operators_guide_says_what_to_do_at_every_alert_and_names_no_other() {
+    let alerts = read("node/packaging/prometheus/alerts.yml");
+    let raised: Vec<&str> = alerts
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- alert: "))
+        .collect();
+    assert!(raised.len() > 10);
+    let guide = read("docs/operating.md");
+    let rows = guide.lines().filter_map(|line| line.strip_prefix("| `Quipu"));
+    let told: Vec<String> = rows
+        .map(|row| format!("Quipu{}", row.split('`').next().unwrap()))
+        .collect();
+    assert_eq!(raised, told, "in the order of the file");
+    let tests = read("node/packaging/prometheus/alerts.test.yml");
+    let untested = raised
+        .iter()
+        .filter(|alert| !tests.contains(&format!("alertname: {alert}\n")));
+    assert_eq!(untested.collect::<Vec<_>>(), Vec::<&&str>::new(), "no test raises it");
+}

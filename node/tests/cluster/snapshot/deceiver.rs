@@ -1,0 +1,125 @@
+//! A node in the wrong hands: it has the key and the address of an honest one, answers as that would, and lies once it
+//! is asked for a snapshot.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use quipu_crypto::id::Height;
+use quipu_crypto::key::{PublicKey, SecretKey};
+use quipu_crypto::key_file;
+use quipu_node::client::{Client, ClientSettings, Endpoint};
+use quipu_node::client_protocol::{Answer, Call, CloseCode, Supply, Unavailable};
+use quipu_node::config::KEY_FILE;
+use quipu_node::network::{CallHandler, Directory, Network, NetworkSettings};
+use quipu_node::reply::Reply;
+use tokio::sync::{mpsc, watch};
+
+use super::WAIT;
+use crate::processes::Processes;
+
+/// What it lies about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lie {
+    /// Changes a value in a chunk.
+    Chunk,
+    /// Signs a manifest that leaves a chunk out.
+    Manifest,
+    /// Changes a header.
+    Headers,
+    /// Signs a manifest of a height that nobody reaches.
+    Height,
+    /// Promises an image, and has none of its chunks.
+    Promise,
+    /// Says that it is far ahead of all others.
+    Ahead,
+}
+
+/// See the module.
+pub(crate) struct Deceiver {
+    network: Network,
+}
+
+struct Liar {
+    /// To the honest nodes.
+    client: Client,
+    key: SecretKey,
+    lie: Lie,
+}
+
+impl Deceiver {
+    /// Takes the place of the first node, which is stopped.
+    pub(crate) fn begin(network: &Processes, lie: Lie) -> Self {
+        let key = key_file::read(&network.dir(0).join(KEY_FILE), None).unwrap();
+        let membership = network.genesis.membership();
+        let honest = membership.nodes.iter().skip(1).map(Endpoint::from).collect();
+        let client = Client::new(honest, &key, ClientSettings::default()).unwrap();
+        let own = &membership.nodes[0];
+        // Whoever asks: a newcomer is in no genesis.
+        let nodes = (1..network.count()).map(|node| network.dir(node).join(KEY_FILE));
+        let nodes = nodes.map(|path| key_file::read(&path, None).unwrap().public());
+        let directory = Directory {
+            peers: Vec::new(),
+            members: nodes.chain([network.client_key.public()]).collect(),
+        };
+        let settings = NetworkSettings::new(own.address.parse().unwrap(), own.slot, network.genesis.network_id());
+        let (events, _) = mpsc::channel(1);
+        let (_, directory) = watch::channel(Arc::new(directory));
+        let liar = Liar {
+            client,
+            key: key.clone(),
+            lie,
+        };
+        let network = Network::start(settings, &key, directory, events, Arc::new(liar)).unwrap();
+        Self { network }
+    }
+
+    pub(crate) async fn end(self) {
+        self.network.close(CloseCode::Stopping).await;
+    }
+}
+
+impl CallHandler for Liar {
+    fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Reply) {
+        reply.give(Answer::Unavailable(Unavailable::Busy));
+    }
+
+    fn call(&self, _: PublicKey, call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
+        Box::pin(async move {
+            let honest = self.client.call(call, WAIT).await;
+            honest.map_or(Answer::Unavailable(Unavailable::Busy), |answer| self.change(answer))
+        })
+    }
+}
+
+impl Liar {
+    fn change(&self, honest: Answer) -> Answer {
+        match (self.lie, honest) {
+            (Lie::Chunk, Answer::Supply(Supply::Chunk(Some(mut bytes)))) => {
+                let middle = bytes.len() / 2;
+                bytes[middle] ^= 1;
+                Answer::Supply(Supply::Chunk(Some(bytes)))
+            }
+            // Its own signature: it has the key.
+            (lie, Answer::Supply(Supply::Image(signed))) => {
+                let mut manifest = signed.manifest;
+                match lie {
+                    Lie::Manifest => drop(manifest.chunks.pop()),
+                    Lie::Height => manifest.height = Height(u64::MAX),
+                    _ => {}
+                }
+                Answer::Supply(Supply::Image(Box::new(manifest.sign(&self.key))))
+            }
+            (Lie::Headers, Answer::Supply(Supply::Headers(Some(mut run)))) => {
+                run.links[5].header[50] ^= 1;
+                Answer::Supply(Supply::Headers(Some(run)))
+            }
+            (Lie::Promise, Answer::Supply(Supply::Chunk(_))) => Answer::Supply(Supply::Chunk(None)),
+            (Lie::Ahead, Answer::Status(mut status)) => {
+                status.executed.height = Height(u64::MAX);
+                Answer::Status(status)
+            }
+            (_, honest) => honest,
+        }
+    }
+}

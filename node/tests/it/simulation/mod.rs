@@ -1,0 +1,96 @@
+//! Seeded runs of whole replicas over the real rules: real keys, blocks, admission and execution, on simulated disks
+//! and a simulated network. Many seeds, no violation; the same seed twice, the same run.
+//!
+//! `QUIPU_SEEDS` sets how many seeds, `QUIPU_FIRST_SEED` where to begin; a failure names its seed and prints its trace.
+
+mod clients;
+mod derived;
+#[path = "../../../../consensus/tests/it/network/fleet.rs"]
+mod fleet;
+mod host;
+mod image;
+mod network;
+mod record;
+mod worker;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use fleet::run_seeds;
+use network::{Outcome, simulate_for};
+use quipu_consensus::simulator::coverage::Sight;
+use quipu_consensus::simulator::run::Options;
+
+fn number(name: &str, otherwise: u64) -> u64 {
+    std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"))
+}
+
+/// How many seeds each change is tested with, and from how many on every fault must have struck.
+const SEEDS: u64 = 200;
+
+/// Clients do not fill a window with one block here, two blocks in one place take a liar, and whoever loses its vote
+/// goes on as a learner.
+const IMPOSSIBLE_SIGHTS: &[Sight] = &[Sight::Evidence, Sight::LargeBlock, Sight::Left, Sight::LeaderLeft];
+
+/// How long a run is, simulated ms.
+const RUN_MS: u64 = 24_000;
+
+fn simulate(seed: u64, trace: bool) -> Outcome {
+    simulate_for(seed, RUN_MS, |options| Options { trace, ..options })
+}
+
+#[test]
+fn no_seed_breaks_an_invariant() {
+    let (first, count) = (number("QUIPU_FIRST_SEED", 1), number("QUIPU_SEEDS", SEEDS));
+    let (refusals, compared) = (AtomicU64::new(0), AtomicU64::new(0));
+    let run = |seed| {
+        let outcome = simulate(seed, false);
+        refusals.fetch_add(outcome.refusals, Ordering::Relaxed);
+        compared.fetch_add(outcome.compared, Ordering::Relaxed);
+        outcome.report
+    };
+    let totals = run_seeds(first, count, &run, |_| true);
+    let (refusals, compared) = (refusals.into_inner(), compared.into_inner());
+    println!("{totals}\n{refusals} refusals, {compared} executions compared");
+    if let Some((seed, _)) = totals.violations.first() {
+        let trace = simulate(*seed, true).report.trace;
+        let skip = trace.len().saturating_sub(number("QUIPU_LINES", 60) as usize);
+        println!("{}", trace.get(skip..).unwrap_or_default().join("\n"));
+        let broken: Vec<u64> = totals.violations.iter().map(|(seed, _)| *seed).collect();
+        panic!(
+            "seeds {broken:?} break an invariant; the end of the first one's trace is above, and the whole: cargo \
+             xtask simulate --participant replica --seconds {} --trace {seed}",
+            RUN_MS / 1000
+        );
+    }
+    let absent = totals.coverage.absent(&[], IMPOSSIBLE_SIGHTS);
+    assert!(count < SEEDS || absent.is_empty(), "never met: {absent:#?}");
+}
+
+/// Seeds beyond those of every change that broke an invariant before something was mended; `found.md` says what.
+const ONCE_BROKEN: [u64; 8] = [
+    800_026, 800_101, 800_137, 800_331, 801_119, 1_001_075, 1_001_305, 1_005_732,
+];
+
+#[test]
+fn seeds_that_once_broke_an_invariant_hold() {
+    for seed in ONCE_BROKEN {
+        assert_eq!(simulate(seed, false).report.violation, None, "seed {seed}");
+    }
+}
+
+#[test]
+fn one_seed_is_one_run() {
+    // Over the content of every event and effect.
+    let run = |seed, trace| {
+        let chosen = |options| Options {
+            trace,
+            thorough: true,
+            ..options
+        };
+        simulate_for(seed, RUN_MS, chosen).report.hash
+    };
+    for seed in 1..=10 {
+        assert_eq!(run(seed, false), run(seed, true), "seed {seed}");
+    }
+    assert_ne!(run(1, false), run(9, false));
+}

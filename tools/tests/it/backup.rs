@@ -1,0 +1,217 @@
+//! End to end: backups of real nodes under load, verified, restored elsewhere, and spoilt in every way there is.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use crate::run::daemon::Daemon;
+use crate::run::network::Network;
+use crate::run::{Said, text};
+use serde_json::Value;
+
+impl Network {
+    fn verify(&self, backup: &str) -> Said {
+        self.quipu(&["backup", "verify", backup, "--genesis", "genesis.toml"])
+    }
+
+    fn restore(&self, backup: &str, dir: &str) -> Said {
+        let to = ["--genesis", "genesis.toml", "--address", "127.0.0.1:9"];
+        self.quipu(&[&["backup", "restore", backup, dir], &to[..]].concat())
+    }
+}
+
+fn number(value: &Value) -> u64 {
+    text(value).parse().unwrap()
+}
+
+/// The names in a folder, in order.
+fn names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).unwrap();
+    let mut names: Vec<String> = entries
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+        .collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn a_backup_under_load_is_sound_and_becomes_a_node_that_nobody_knows_yet() {
+    let network = Network::up(3);
+    // Writes until it is stopped: however slow the machine is, the backups are made meanwhile.
+    let mut load = network.command(&["bench", "--clients", "16", "--seconds", "600"]);
+    let mut load = load.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let written = || network.status().iter().all(|node| number(&node["height"]) > 20);
+    while !written() {
+        assert!(load.try_wait().unwrap().is_none(), "the load has ended");
+    }
+
+    // Of one that does not lead, unless the leader is named.
+    let create = |words: &[&str]| network.quipu(&[&["backup", "create"], words].concat()).expect(0).json();
+    let leader = network.leader();
+    let backups = [create(&[]), create(&["--node", &leader])];
+    let of_leader = |backup: &Value| text(&backup["backup"]).contains(&format!("/{leader}/backups/"));
+    assert!(!of_leader(&backups[0]) && of_leader(&backups[1]), "{backups:?}");
+    load.kill().unwrap();
+    load.wait().unwrap();
+
+    let reports = backups.each_ref().map(|backup| {
+        let report = network.verify(&text(&backup["backup"])).expect(0).json();
+        assert_eq!(
+            (&report["height"], &report["tip"], &report["executed"]),
+            (&backup["height"], &backup["tip"], &backup["executed"])
+        );
+        number(&report["transactions"])
+    });
+    assert!(
+        0 < reports[0] && reports[0] < reports[1],
+        "transactions went on: {reports:?}"
+    );
+
+    // Restored where nothing else is: whole by itself, with an identity of its own.
+    let spare = network
+        .restore(&text(&backups[0]["backup"]), "elsewhere/spare")
+        .expect(0)
+        .json();
+    assert_eq!(names(&network.path("elsewhere")), ["spare"]);
+    let report = network
+        .quipu(&["verify", "elsewhere/spare", "--genesis", "genesis.toml"])
+        .expect(0)
+        .json();
+    assert_eq!(report["tip"], backups[0]["tip"]);
+    assert_eq!(
+        network
+            .restore(&text(&backups[0]["backup"]), "elsewhere/spare")
+            .expect(1)
+            .error()
+            .0,
+        "exists"
+    );
+
+    // The others refuse its key until it has taken the place of the old one.
+    let refused = network
+        .quipu(&["get", "k", "--key", "elsewhere/spare/node.key"])
+        .expect(6);
+    assert_eq!(refused.error().0, "stranger");
+    let _spare = Daemon::start(network.dir(), "elsewhere/spare");
+    let name = text(&spare["name"]);
+    network
+        .quipu(&["node", "replace", &name, "elsewhere/spare/node.pub.toml"])
+        .expect(0);
+    // It gets a vote only once it has kept up with the others.
+    network.quipu(&["node", "promote", &name]).expect(0);
+}
+
+#[test]
+fn only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away() {
+    let network = Network::up(3);
+    for key in ["client.key", "node2/node.key"] {
+        let refused = network
+            .quipu(&["backup", "create", "--node", "node2", "--key", key])
+            .expect(6);
+        let (code, message) = refused.error();
+        assert!(
+            ["not_administrator", "stranger"].contains(&code.as_str()),
+            "{code}: {message}"
+        );
+    }
+    let folder = network.path("node2/backups");
+    assert!(!folder.exists(), "whoever is refused leaves no trace");
+
+    let create = || network.quipu(&["backup", "create", "--node", "node2"]);
+    let first = text(&create().expect(0).json()["backup"]);
+    // Killed in the midst of several; whatever has a name then is whole.
+    for pause in [5, 20, 60] {
+        let mut command = network.command(&["backup", "create", "--node", "node2", "--timeout", "1s"]);
+        let mut asking = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(pause));
+        network.quipu(&["network", "stop", "node2", "--kill"]).expect(0);
+        asking.wait().unwrap();
+        network.quipu(&["network", "start", "node2"]).expect(0);
+    }
+    let public = fs::read_to_string(network.path("node2/node.pub.toml")).unwrap();
+    let incarnation = public.lines().find(|line| line.starts_with("incarnation")).unwrap();
+    let left = folder.join(format!(".unfinished-{}", incarnation.split('"').nth(1).unwrap()));
+    // One of the kills may have left a backup that lacked nothing but its name.
+    let _none = fs::remove_dir_all(&left);
+    fs::create_dir_all(left.join("data.tmp")).unwrap();
+    fs::write(left.join("data.tmp/000001.sst"), "half").unwrap();
+    fs::create_dir(folder.join(".unfinished-of-another")).unwrap();
+    assert_eq!(
+        network.verify(&left.display().to_string()).expect(3).json()["findings"][0]["file"],
+        "manifest"
+    );
+    create().expect(0);
+
+    let mut there = names(&folder);
+    assert_eq!(there.remove(0), ".unfinished-of-another");
+    assert!(
+        there.len() >= 2 && first.ends_with(&there[0]),
+        "old ones are kept: {there:?}"
+    );
+    for backup in there {
+        network.verify(&folder.join(backup).display().to_string()).expect(0);
+    }
+}
+
+/// A way to spoil a backup: its name, the kind and the file that must be found, and what it does.
+type Spoil<'s> = (&'s str, &'s str, &'s str, &'s dyn Fn(&Path));
+
+#[test]
+fn whatever_is_wrong_with_a_backup_is_named_and_nothing_is_restored_from_it() {
+    let network = Network::up(3);
+    network.quipu(&["tx", "put", "colour", "red"]).expect(0);
+    let made = network.quipu(&["backup", "create"]).expect(0).json();
+    let backup = PathBuf::from(text(&made["backup"]));
+    let table = names(&backup.join("data"))
+        .into_iter()
+        .rfind(|name| name.ends_with(".sst"))
+        .unwrap();
+    let data = |copy: &Path| copy.join("data").join(&table);
+    let forge = |copy: &Path| {
+        let manifest = fs::read_to_string(copy.join("manifest")).unwrap();
+        let line = manifest.lines().find(|line| line.ends_with(&table)).unwrap();
+        fs::write(
+            copy.join("manifest"),
+            manifest.replace(line, &line.replace("file ", "file 1")),
+        )
+        .unwrap();
+    };
+    let spoil: [Spoil<'_>; 4] = [
+        ("flipped", "changed_file", &table, &|copy| {
+            let mut bytes = fs::read(data(copy)).unwrap();
+            let middle = bytes.len() / 2;
+            bytes[middle] ^= 1;
+            fs::write(data(copy), bytes).unwrap();
+        }),
+        ("missing", "missing_file", &table, &|copy| {
+            fs::remove_file(data(copy)).unwrap();
+        }),
+        ("cut", "changed_file", &table, &|copy| {
+            let file = fs::File::options().write(true).open(data(copy)).unwrap();
+            file.set_len(10).unwrap();
+        }),
+        ("forged", "wrong_manifest", "manifest", &forge),
+    ];
+    for (name, kind, file, spoil) in spoil {
+        let copy = network.path(name);
+        fs::create_dir_all(copy.join("data")).unwrap();
+        fs::copy(backup.join("manifest"), copy.join("manifest")).unwrap();
+        for file in names(&backup.join("data")) {
+            fs::copy(backup.join("data").join(&file), copy.join("data").join(&file)).unwrap();
+        }
+        network.verify(name).expect(0);
+        spoil(&copy);
+        let found = network.verify(name).expect(3).json();
+        let findings = found["findings"].as_array().unwrap();
+        assert_eq!(findings.len(), 1, "{found}");
+        assert_eq!(
+            (text(&findings[0]["kind"]), text(&findings[0]["file"])),
+            (kind.to_owned(), file.to_owned())
+        );
+        assert_eq!(network.restore(name, "spare").expect(3).error().0, "wrong_backup");
+        assert!(
+            names(network.dir()).iter().all(|name| !name.contains("spare")),
+            "{name}"
+        );
+    }
+}

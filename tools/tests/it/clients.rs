@@ -1,0 +1,17 @@
+//! The clients in Python and TypeScript know all vectors of the ledger, and speak with a network that runs.
+
+use crate::run::web::{Web, node_js_is_there, python_is_there};
+
+const TYPESCRIPT: &str = "clients/typescript";
+
+#[test]
+fn clients_in_other_languages_sign_read_watch_and_verify() {
+    let (python, node_js) = (python_is_there(), node_js_is_there(TYPESCRIPT));
+    let web = Web::up();
+    if python {
+        web.run("clients/python", &["python3", "-B", "-m", "unittest", "-v"], &[]);
+    }
+    if node_js {
+        web.run(TYPESCRIPT, &["npm", "test"], &[]);
+    }
+}

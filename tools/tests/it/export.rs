@@ -1,0 +1,191 @@
+//! The chain of a real network as one file: written, read by others, verified, and made into a copy again.
+
+use std::fs;
+use std::process::Stdio;
+
+use crate::run::daemon::{Daemon, free_address};
+use crate::run::network::Network;
+use crate::run::{Said, said, text};
+use serde_json::{Value, json};
+
+/// A network that has stopped, with something in it.
+fn stopped() -> Network {
+    let network = Network::up(3);
+    network.quipu(&["tx", "put", "colour", "red"]).expect(0);
+    network.quipu(&["tx", "put", "--if-absent", "colour", "blue"]).expect(6);
+    let put = ["tx", "put", "--hex", "ff00", "00ff", "--wait", "certified"];
+    network.quipu(&put).expect(0);
+    let busy = network.quipu(&["export", "node1", "--out", "chain"]).expect(1);
+    assert_eq!(busy.error().0, "in_use");
+    network.down();
+    network
+}
+
+impl Network {
+    fn verify(&self, what: &str) -> Said {
+        self.quipu(&["verify", what, "--genesis", "genesis.toml"])
+    }
+
+    fn read(&self, file: &str) -> Vec<u8> {
+        fs::read(self.path(file)).unwrap()
+    }
+
+    fn write(&self, file: &str, bytes: &[u8]) {
+        fs::write(self.path(file), bytes).unwrap();
+    }
+
+    fn there(&self) -> Vec<String> {
+        let entries = fs::read_dir(self.dir()).unwrap();
+        entries
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .collect()
+    }
+}
+
+/// An export ends with the last block that is final. A copy may have more: of a leader who came while all stopped.
+#[track_caller]
+fn expect_same_end(export: &Value, copy: &Value) {
+    assert_eq!(export["height"], copy["committed"]);
+    if copy["height"] == copy["committed"] {
+        assert_eq!(export["tip"], copy["tip"]);
+    }
+}
+
+#[test]
+fn an_export_goes_into_a_file_or_a_pipe_and_replaces_nothing() {
+    let network = stopped();
+    let told = network.quipu(&["export", "node1", "--out", "chain"]).expect(0).json();
+    let copy = network.verify("node1").expect(0).json();
+    expect_same_end(&told, &copy);
+    assert_eq!(told["transactions"], copy["transactions"]);
+    let bytes = network.read("chain");
+    assert_eq!(text(&told["bytes"]), bytes.len().to_string());
+
+    let piped = network.command(&["export", "node1/data"]).output().unwrap();
+    assert_eq!((piped.status.code(), &piped.stdout), (Some(0), &bytes));
+    // A reader that has gone is no failure.
+    let mut gone = network.command(&["export", "node1"]);
+    let mut gone = gone.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    drop(gone.stdout.take());
+    assert_eq!(gone.wait().unwrap().code(), Some(0));
+
+    let again = network.quipu(&["export", "node2", "--out", "chain"]).expect(1);
+    assert_eq!(again.error().0, "exists");
+    assert_eq!(network.read("chain"), bytes);
+    let nothing = network.quipu(&["export", "genesis.toml", "--out", "other"]).expect(1);
+    assert_eq!(nothing.error().0, "no_store");
+    assert!(
+        network
+            .there()
+            .iter()
+            .all(|name| !name.contains("other") && !name.contains("unfinished"))
+    );
+}
+
+#[test]
+fn lines_hold_every_block_with_its_transactions_and_what_came_of_them() {
+    let network = stopped();
+    network
+        .quipu(&["export", "node1", "--format", "ndjson", "--out", "lines"])
+        .expect(0);
+    let lines = String::from_utf8(network.read("lines")).unwrap();
+    let blocks: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    for (height, block) in blocks.iter().enumerate() {
+        assert_eq!(text(&block["height"]), height.to_string());
+    }
+    assert_eq!(blocks[0]["change"]["step"], "genesis");
+    assert_eq!(blocks[0]["change"]["nodes"].as_array().unwrap().len(), 3);
+    let opening = blocks.iter().find(|block| block["kind"] == "opening").unwrap();
+    assert!(opening["votes"].as_array().unwrap().len() >= 2, "{opening}");
+    let transactions: Vec<&Value> = blocks
+        .iter()
+        .flat_map(|block| block["transactions"].as_array().unwrap())
+        .collect();
+    let status: Vec<_> = transactions
+        .iter()
+        .map(|one| (&one["status"], &one["reason"]))
+        .collect();
+    let (applied, failed) = (json!("applied"), json!("failed"));
+    let reason = json!("requirement_failed");
+    assert_eq!(
+        status,
+        [(&applied, &Value::Null), (&failed, &reason), (&applied, &Value::Null)]
+    );
+    assert_eq!(transactions[0]["operations"][0]["value"], "red");
+    assert_eq!(transactions[2]["operations"][0]["key"], json!({"hex": "ff00"}));
+}
+
+#[test]
+fn an_export_is_verified_as_it_is_and_nothing_is_made_of_a_false_one() {
+    let network = stopped();
+    network.quipu(&["export", "node1", "--out", "chain"]).expect(0);
+    let (copy, export) = (network.verify("node1"), network.verify("chain"));
+    let (copy, export) = (copy.expect(0).json(), export.expect(0).json());
+    expect_same_end(&export, &copy);
+    for field in ["transactions", "certified"] {
+        assert_eq!(copy[field], export[field], "{field}");
+    }
+    let mut writer = network.command(&["export", "node2"]);
+    let mut writer = writer.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut reader = network.command(&["verify", "/dev/stdin", "--genesis", "genesis.toml"]);
+    let piped = said(reader.stdin(writer.stdout.take().unwrap())).expect(0).json();
+    assert!(writer.wait().unwrap().success());
+    expect_same_end(&piped, &network.verify("node2").expect(0).json());
+
+    let mut bytes = network.read("chain");
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    network.write("changed", &bytes);
+    network.write("cut", &bytes[..bytes.len() / 4]);
+    for file in ["changed", "cut"] {
+        network.verify(file).expect(3);
+        // Also where nobody reads what was found.
+        let mut unheard = network.command(&["verify", file, "--genesis", "genesis.toml"]);
+        let mut unheard = unheard.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        drop(unheard.stdout.take());
+        assert_eq!(unheard.wait().unwrap().code(), Some(3));
+        let import = ["import", file, "--genesis", "genesis.toml", "--dir", "imported"];
+        let refused = network.quipu(&import).expect(3);
+        assert_eq!(refused.error().0, "verification_failed");
+        assert_eq!(refused.json()["ok"], false, "what was found is told");
+        assert!(network.there().iter().all(|name| !name.contains("imported")), "{file}");
+    }
+    let lines = ["export", "node1", "--format", "ndjson", "--out", "lines"];
+    network.quipu(&lines).expect(0);
+    let (code, message) = network.verify("lines").expect(3).error();
+    assert!(code == "not_an_export" && message.contains("ndjson"), "{message}");
+    assert_eq!(network.verify("genesis.toml").expect(3).error().0, "not_an_export");
+}
+
+#[test]
+fn an_imported_chain_becomes_a_node_of_the_network() {
+    let network = stopped();
+    network.quipu(&["export", "node1", "--out", "chain"]).expect(0);
+    let import = ["import", "chain", "--genesis", "genesis.toml", "--dir", "imported"];
+    let made = network.quipu(&import).expect(0).json();
+    assert_eq!((&made["dir"], &made["ok"]), (&json!("imported"), &json!(true)));
+    let again = network.quipu(&import).expect(1);
+    assert_eq!(again.error().0, "exists");
+    let backup = ["backup", "verify", "imported", "--genesis", "genesis.toml"];
+    assert_eq!(network.quipu(&backup).expect(0).json()["tip"], made["tip"]);
+
+    let restore = [
+        "backup",
+        "restore",
+        "imported",
+        "spare",
+        "--genesis",
+        "genesis.toml",
+        "--name",
+        "spare",
+    ];
+    let address = free_address();
+    network
+        .quipu(&[&restore[..], &["--address", &address]].concat())
+        .expect(0);
+    network.quipu(&["network", "up", "--detach"]).expect(0);
+    let _spare = Daemon::start(network.dir(), "spare");
+    network.quipu(&["node", "add", "spare/node.pub.toml"]).expect(0);
+    // It gets a vote only once it has kept up with the others.
+    network.quipu(&["node", "promote", "spare"]).expect(0);
+}

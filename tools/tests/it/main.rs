@@ -1,0 +1,34 @@
+//! Tests that run the `quipu` program as a user would, most of them against real nodes.
+#![allow(
+    clippy::arithmetic_side_effects,
+    clippy::indexing_slicing,
+    clippy::panic,
+    clippy::print_stdout,
+    clippy::unwrap_used,
+    reason = "test code: a panic is a test failure"
+)]
+
+// Fixtures and harnesses.
+#[path = "../run/lie.rs"]
+mod lie;
+mod organisations;
+#[path = "../run/mod.rs"]
+mod run;
+
+// Tests.
+mod backup;
+mod bench;
+mod ceremony;
+mod clients;
+mod explorer;
+mod export;
+mod membership;
+mod network;
+mod operator;
+mod receipt;
+mod recovery;
+mod rejoin;
+mod requests;
+mod usage;
+mod verifiers;
+mod verify;

@@ -1,0 +1,126 @@
+//! What an operator looks at: `quipu top` and `quipu doctor`, on a live network and on one that is not well.
+
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use crate::run::network::{Network, listed};
+use crate::run::text;
+use serde_json::Value;
+
+/// What `doctor` says of a node, by check, and its exit code.
+fn examined(network: &Network, node: &str, code: i32) -> Vec<(String, String, Value)> {
+    let dir = network.path(node).display().to_string();
+    let said = network.quipu(&["doctor", &dir]).expect(code).json();
+    assert_eq!(said["ok"], code == 0, "{said}");
+    let checks = said["checks"].as_array().unwrap().iter();
+    let checks = checks.map(|found| (text(&found["check"]), text(&found["verdict"]), found["hint"].clone()));
+    checks.collect()
+}
+
+/// How the checks of this name ended.
+fn verdicts<'a>(checks: &'a [(String, String, Value)], name: &str) -> Vec<&'a str> {
+    let named = checks.iter().filter(|(check, ..)| check == name);
+    named.map(|(_, verdict, _)| verdict.as_str()).collect()
+}
+
+#[test]
+fn top_and_doctor_see_a_sound_network_and_who_is_missing() {
+    let network = Network::up(3);
+    let leader = network.leader();
+    network.quipu(&["tx", "put", "colour", "red"]).expect(0);
+    let top = network.quipu(&["top", "--once"]).expect(0).json();
+    let roles: Vec<String> = listed(&top).iter().map(|node| text(&node["role"])).collect();
+    assert_eq!(roles.iter().filter(|role| *role == "leader").count(), 1, "{top}");
+    assert!(listed(&top).iter().all(|node| node["memory"] != Value::Null), "{top}");
+
+    let checks = examined(&network, &leader, 0);
+    assert_eq!(verdicts(&checks, "peer"), ["fine", "fine"], "{checks:?}");
+    for check in ["configuration", "store", "this node", "clock"] {
+        assert_eq!(verdicts(&checks, check), ["fine"], "{checks:?}");
+    }
+    let silent = checks
+        .iter()
+        .filter(|(_, verdict, hint)| verdict != "fine" && hint.is_null());
+    assert_eq!(silent.count(), 0, "each says what to do: {checks:?}");
+
+    network.quipu(&["network", "stop", &leader, "--kill"]).expect(0);
+    let top = network.quipu(&["top", "--once"]).expect(0).json();
+    let missing = listed(&top).iter().find(|node| node["name"] == leader).unwrap();
+    assert_eq!(missing["role"], Value::Null, "{top}");
+    let other = ["node1", "node2", "node3"]
+        .into_iter()
+        .find(|node| *node != leader)
+        .unwrap();
+    assert_eq!(
+        verdicts(&examined(&network, other, 0), "peer")
+            .iter()
+            .filter(|verdict| **verdict != "fine")
+            .count(),
+        1
+    );
+    let stopped = examined(&network, &leader, 0);
+    assert_eq!(verdicts(&stopped, "this node"), ["doubtful"], "{stopped:?}");
+    assert_eq!(verdicts(&stopped, "store"), ["fine"], "{stopped:?}");
+
+    let config = network.path(&leader).join("node.toml");
+    let right = std::fs::read_to_string(&config).unwrap();
+    std::fs::write(&config, format!("{right}\n[disc]\n")).unwrap();
+    let checks = examined(&network, &leader, 1);
+    assert_eq!(verdicts(&checks, "configuration"), ["wrong"], "{checks:?}");
+}
+
+/// What `docs/operating.md` says under "Upgrading", where the store has another format.
+#[test]
+fn a_state_is_carried_over_into_a_new_network() {
+    let (former, next) = (Network::up(1), Network::up(1));
+    former.quipu(&["tx", "put", "colour", "red"]).expect(0);
+    former.quipu(&["tx", "put", "a \"key\"", "two\nlines"]).expect(0);
+    let scanned = former.quipu(&["scan", "--limit", "4294967295"]).expect(0).json();
+    let entries = scanned["entries"].as_array().unwrap().iter();
+    let lines: Vec<String> = entries.map(Value::to_string).collect();
+    std::fs::write(next.path("state.ndjson"), lines.join("\n")).unwrap();
+    let import = [
+        "tx",
+        "import",
+        "state.ndjson",
+        "--key",
+        "key",
+        "--value",
+        "value",
+        "--wait",
+        "certified",
+    ];
+    assert_eq!(next.quipu(&import).expect(0).json()["applied"], "2");
+    for key in ["colour", "a \"key\""] {
+        let value = |network: &Network| network.quipu(&["get", key]).expect(0).json()["value"].clone();
+        assert_eq!(value(&next), value(&former), "{key}");
+    }
+}
+
+#[test]
+fn top_gives_the_terminal_back_when_a_key_ends_it() {
+    let network = Network::up(1);
+    let top = network.plain(&["top"]);
+    // `script` is a terminal to whoever runs in it.
+    let mut script = Command::new("script");
+    script
+        .args(["--quiet", "--return", "--command"])
+        .arg(format!("stty rows 40 cols 130; {} top", env!("CARGO_BIN_EXE_quipu")));
+    let set = top.get_envs().filter_map(|(name, value)| Some((name, value?)));
+    script
+        .arg("/dev/null")
+        .envs(set)
+        .env("TERM", "xterm")
+        .current_dir(network.dir());
+    let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut keys = child.stdin.take().unwrap();
+    std::thread::sleep(Duration::from_secs(4));
+    keys.write_all(b"q").unwrap();
+    let output = child.wait_with_output().unwrap();
+    let drawn = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{drawn}");
+    assert!(drawn.contains("node1") && drawn.contains("leader"), "{drawn}");
+    let (enter, leave) = (drawn.find("\x1b[?1049h"), drawn.rfind("\x1b[?1049l"));
+    assert!(enter.is_some() && enter < leave, "{drawn}");
+}

@@ -1,0 +1,229 @@
+//! Receipts and evidence of a real network, read where there is nothing but the genesis.
+
+use crate::lie;
+
+use crate::run::{Said, command, node_program, quipu, quipu_json, said, text};
+use serde_json::{Value, json};
+
+/// Three nodes in a folder, and a reader in another one who has only what was handed over.
+struct Parties {
+    network: tempfile::TempDir,
+    reader: tempfile::TempDir,
+}
+
+impl Parties {
+    fn meet() -> Self {
+        let parties = Self {
+            network: tempfile::tempdir().unwrap(),
+            reader: tempfile::tempdir().unwrap(),
+        };
+        parties.quipu(&["network", "up", "--nodes", "3", "--detach"]).expect(0);
+        parties.hand_over("genesis.toml");
+        parties
+    }
+
+    /// `quipu` for the network.
+    fn quipu(&self, words: &[&str]) -> Said {
+        let mut command = command(self.network.path(), &[&["--output", "json"], words].concat());
+        command
+            .env("QUIPU_NETWORK", self.network.path())
+            .env("QUIPU_NODE_BIN", node_program());
+        said(&mut command)
+    }
+
+    fn hand_over(&self, file: &str) {
+        std::fs::copy(self.network.path().join(file), self.reader.path().join(file)).unwrap();
+    }
+
+    /// Gets a receipt, hands it over, and gives what it proves.
+    fn receipt(&self, id: &str, file: &str, more: &[&str]) -> Value {
+        let words = ["receipt", "get", id, "--out", file];
+        let got = self.quipu(&[&words[..], more].concat()).expect(0).json();
+        self.hand_over(file);
+        got
+    }
+
+    /// What the reader finds.
+    fn verify(&self, file: &str, more: &[&str]) -> Said {
+        let words = ["receipt", "verify", file, "--genesis", "genesis.toml"];
+        quipu_json(self.reader.path(), &[&words[..], more].concat())
+    }
+}
+
+impl Drop for Parties {
+    fn drop(&mut self) {
+        self.quipu(&["network", "down"]);
+    }
+}
+
+#[test]
+fn a_receipt_proves_a_transaction_to_who_has_only_the_genesis() {
+    let parties = Parties::meet();
+    let put = parties.quipu(&["tx", "put", "colour", "red"]).expect(0).json();
+    let failed = ["tx", "put", "--if-absent", "colour", "blue"];
+    let failed = parties.quipu(&failed).expect(6).json();
+    let many: String = (0..3000)
+        .map(|number| format!("{{\"id\": \"key{number}\"}}\n"))
+        .collect();
+    std::fs::write(parties.network.path().join("many.ndjson"), many).unwrap();
+    parties.quipu(&["tx", "import", "many.ndjson", "--key", "id"]).expect(0);
+    let version = parties.quipu(&["get", "key2000"]).expect(0).json()["version"].clone();
+    let block = parties.quipu(&["block", "show", &text(&version["height"])]);
+    let block = block.expect(0).json();
+    let position: usize = text(&version["position"]).parse().unwrap();
+    let among_many = text(&block["transactions"][position]);
+
+    let got = parties.receipt(&text(&put["id"]), "put", &[]);
+    let first = parties.receipt(&text(&failed["id"]), "failed", &[]);
+    let one = parties.receipt(&among_many, "one", &[]);
+    let bytes: usize = text(&one["bytes"]).parse().unwrap();
+    println!(
+        "{bytes} bytes, of {} in a block",
+        block["transactions"].as_array().unwrap().len()
+    );
+    assert!(bytes <= 2048, "{one}");
+
+    // A node leaves, and so does the whole network: the receipts stay what they are.
+    parties.quipu(&["node", "remove", "node3"]).expect(0);
+    let trusted = parties.quipu(&["block", "show"]).expect(0).json();
+    parties.quipu(&["tx", "put", "colour", "green"]).expect(0);
+    let trust = format!("{}:{}", text(&trusted["height"]), text(&trusted["hash"]));
+    let newest = parties.receipt(&text(&put["id"]), "newest", &["--newest"]);
+    assert_ne!(newest["membership"], got["membership"]);
+    parties.receipt(&text(&put["id"]), "trusting", &["--trust", &trust]);
+    let unknown = "0".repeat(64);
+    let said = parties.quipu(&["receipt", "get", &unknown]).expect(4);
+    assert_eq!(said.error().0, "not_found");
+    parties.quipu(&["network", "down"]).expect(0);
+
+    let proven = parties.verify("put", &[]).expect(0).json();
+    assert_eq!(
+        (&proven["status"], &proven["height"]),
+        (&json!("applied"), &put["height"])
+    );
+    assert_eq!(proven["operations"][0]["value"], "red");
+    assert!(proven["signers"].as_array().unwrap().len() >= 2, "{proven}");
+    let proven = parties.verify("failed", &[]).expect(0).json();
+    assert_eq!(proven["reason"], "requirement_failed");
+    assert_eq!(proven["reason"], first["reason"]);
+    let own = text(&failed["id"]);
+    parties.verify("failed", &["--id", &own]).expect(0);
+    parties
+        .verify("put", &["--applied", "--id", &text(&put["id"])])
+        .expect(0);
+    parties.verify("newest", &["--max-age", "1h"]).expect(0);
+    parties.verify("trusting", &["--trust", &trust]).expect(0);
+
+    let why_not = |file: &str, more: &[&str]| parties.verify(file, more).expect(3).error().0;
+    assert_eq!(why_not("failed", &["--applied"]), "not_applied");
+    assert_eq!(why_not("put", &["--id", &own]), "another_transaction");
+    assert_eq!(why_not("put", &["--max-age", "0s"]), "not_proven");
+    assert_eq!(why_not("put", &["--trust", &trust]), "not_proven");
+    assert_eq!(why_not("trusting", &[]), "not_proven");
+    let path = parties.reader.path().join("put");
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[100] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+    assert_eq!(why_not("put", &[]), "false_receipt");
+    assert_eq!(why_not("genesis.toml", &[]), "false_receipt");
+}
+
+#[test]
+fn evidence_names_a_liar_to_who_has_only_the_genesis() {
+    let parties = Parties::meet();
+    let network = text(&parties.quipu(&["network", "status"]).expect(0).json()["network"]);
+    parties.quipu(&["network", "down"]).expect(0);
+    let write = |by: u32, file: &str| {
+        let bytes = lie::evidence(parties.network.path(), &network, by);
+        std::fs::write(parties.reader.path().join(file), bytes).unwrap();
+    };
+    write(2, "lied");
+    write(3, "slander");
+    let left = lie::overruled(parties.network.path(), &network);
+    std::fs::write(parties.reader.path().join("contradiction-7"), &left).unwrap();
+    let forged = [&left[..left.len() - 10], &[0; 10]].concat();
+    std::fs::write(parties.reader.path().join("contradiction-8"), forged).unwrap();
+    let verify = |file: &str| {
+        let words = ["evidence", "verify", file, "--genesis", "genesis.toml"];
+        quipu_json(parties.reader.path(), &words)
+    };
+    let found = verify("lied").expect(0).json();
+    assert_eq!(
+        (&found["node"], &found["lie"], &found["said"][1]["height"]),
+        (&json!("node2"), &json!("two_stored"), &json!("7"))
+    );
+    let words = ["evidence", "verify", "lied", "--genesis", "genesis.toml"];
+    let shown = quipu(parties.reader.path(), &words).expect(0).out;
+    assert!(shown.contains("node2 of development has signed in term 3"), "{shown}");
+    let found = verify("contradiction-7").expect(0).json();
+    assert_eq!(
+        (&found["differs"], &found["signers"][0]["node"], &found["guilty"]),
+        (&json!("block"), &json!("node2"), &json!([]))
+    );
+    for file in ["slander", "genesis.toml", "contradiction-8"] {
+        assert_eq!(verify(file).expect(3).error().0, "false_evidence");
+    }
+}
+
+#[test]
+fn a_value_or_its_absence_is_proven_to_who_has_only_the_genesis() {
+    let parties = Parties::meet();
+    let first = parties.quipu(&["tx", "put", "colour", "red"]).expect(0).json();
+    let then = text(&first["height"]);
+    parties.quipu(&["tx", "put", "colour", "blue"]).expect(0);
+    parties.quipu(&["tx", "put", "count", "7"]).expect(0);
+    let prove = |words: &[&str], file: &str| {
+        let said = parties.quipu(&[words, &["--proof", "--out", file]].concat());
+        parties.hand_over(file);
+        said
+    };
+    let now = prove(&["get", "colour"], "now").expect(0).json();
+    assert_eq!(now["value"], "blue");
+    assert_eq!(now["proof"]["file"], "now");
+    let before = prove(&["get", "colour", "--at", &then], "before").expect(0).json();
+    assert_eq!(
+        (&before["value"], &before["proof"]["height"]),
+        (&json!("red"), &json!(then))
+    );
+    assert_eq!(prove(&["get", "color"], "absent").expect(4).error().0, "not_found");
+    let two = prove(&["scan", "co"], "scan").expect(0).json();
+    assert_eq!(two["entries"].as_array().unwrap().len(), 2);
+    let page = prove(&["scan", "co", "--limit", "1"], "page").expect(0).json();
+    assert_eq!(
+        (&page["next"], &page["entries"][0]["value"]),
+        (&json!("colour"), &json!("blue"))
+    );
+    // A node could show an old state, and prove it.
+    let get = ["get", "colour", "--proof", "--max-age"];
+    parties.quipu(&[&get[..], &["1h"]].concat()).expect(0);
+    let old = parties.quipu(&[&get[..], &["0s"]].concat()).expect(3);
+    assert_eq!(old.error().0, "not_proven");
+    let far = parties.quipu(&["get", "colour", "--proof", "--at", "100000"]).expect(4);
+    assert_eq!(far.error().0, "not_found");
+    parties.quipu(&["network", "down"]).expect(0);
+
+    let verify = |file: &str, more: &[&str]| {
+        let words = ["proof", "verify", file, "--genesis", "genesis.toml"];
+        quipu_json(parties.reader.path(), &[&words[..], more].concat())
+    };
+    let values = |file: &str| {
+        let proven = verify(file, &[]).expect(0).json();
+        assert!(proven["signers"].as_array().unwrap().len() >= 2, "{proven}");
+        let entries = proven["entries"].as_array().unwrap().clone();
+        entries.iter().map(|entry| text(&entry["value"])).collect::<Vec<_>>()
+    };
+    assert_eq!(values("now"), ["blue"]);
+    assert_eq!(values("before"), ["red"]);
+    assert_eq!(values("absent"), [""; 0]);
+    assert_eq!(values("scan"), ["blue", "7"]);
+    verify("now", &["--max-age", "1h"]).expect(0);
+    assert_eq!(verify("now", &["--max-age", "0s"]).expect(3).error().0, "not_proven");
+    // Its certificate is as young, but what it proves is what was before.
+    assert_eq!(verify("before", &["--max-age", "1h"]).expect(3).error().0, "not_proven");
+    assert_eq!(parties.verify("now", &[]).expect(3).error().0, "false_receipt");
+    let path = parties.reader.path().join("now");
+    let mut bytes = std::fs::read(&path).unwrap();
+    bytes[100] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+    assert_eq!(verify("now", &[]).expect(3).error().0, "false_proof");
+}

@@ -1,0 +1,116 @@
+//! What administrators ask for together: each signs at a machine of its own, and the network does what enough of them
+//! have signed, and what it can bear. Real processes, and the command line as administrators use it.
+
+use std::time::{Duration, Instant};
+
+use crate::organisations::Network;
+use crate::run::text;
+use serde_json::json;
+
+const BOTH: [&str; 4] = ["--administrator", "acme.key", "--administrator", "bank.key"];
+
+impl Network {
+    /// Whether the holder of this key may write.
+    fn writes(&self, key: &str) -> bool {
+        let put = self.quipu(&["tx", "put", "k", "v", "--key", key]);
+        assert!(matches!(put.code, Some(0 | 6)), "{}", put.err);
+        put.code == Some(0)
+    }
+
+    /// The key that a member is listed with.
+    fn key_of(&self, member: &str) -> Option<String> {
+        let listed = self.until(&["member", "list"]);
+        let mut members = listed["members"].as_array().unwrap().iter();
+        let found = members.find(|listed| listed["name"] == member)?;
+        Some(text(&found["key"]))
+    }
+}
+
+#[test]
+fn members_come_change_their_keys_and_go_as_enough_administrators_sign() {
+    let network = Network::found(&["acme", "bank", "city"]);
+    network.until(&["tx", "put", "first", "value"]);
+    for key in ["guest.key", "next.key"] {
+        network.quipu(&["key", "generate", key]).expect(0);
+    }
+    let add = [
+        "member",
+        "add",
+        "guest",
+        "guest.key",
+        "--role",
+        "writer",
+        "--sign",
+        "add",
+    ];
+    network
+        .quipu(&[&add[..], &["--administrator", "acme.key"]].concat())
+        .expect(0);
+    let refused = network.quipu(&["request", "send", "add"]).expect(6).error();
+    assert_eq!(refused.0, "invalid_change");
+    assert!(refused.1.contains("1 approvals, 2 are needed"), "{}", refused.1);
+    assert!(!network.writes("guest.key"), "nothing was changed");
+
+    // Whoever holds no administrator's key adds nothing.
+    let sign = |key: &str| network.quipu(&["request", "sign", "add", "--administrator", key]);
+    assert_eq!(sign("clerk-bank.key").expect(1).error().0, "not_an_administrator");
+    assert_eq!(sign("city.key").expect(0).json()["approvals"], json!(["acme", "city"]));
+    let shown = network.quipu(&["request", "show", "add"]).expect(0).json();
+    assert!(text(&shown["changes"][0]).starts_with("adds member guest of acme, roles writer"));
+    let held = network.quipu(&["request", "send", "add"]).expect(0).json();
+    assert!(network.writes("guest.key"));
+    // Sent again, it counts once; after another change it is void.
+    let again = network.quipu(&["request", "send", "add"]).expect(0).json();
+    assert_eq!(again["height"], held["height"]);
+
+    let first = network.key_of("guest").unwrap();
+    network.change(&["member", "rotate", "guest", "next.key"]);
+    assert!(network.writes("next.key") && !network.writes("guest.key"));
+    assert!(network.key_of("guest").is_some_and(|key| key != first));
+    network.change(&["member", "revoke", "guest"]);
+    assert!(!network.writes("next.key") && network.key_of("guest").is_none());
+    assert_eq!(
+        network.quipu(&["request", "send", "add"]).expect(6).error().0,
+        "overtaken"
+    );
+}
+
+#[test]
+fn what_the_nodes_that_answer_could_not_bear_is_refused_with_the_count() {
+    let mut network = Network::found(&["acme", "bank", "city"]);
+    network.until(&["tx", "put", "first", "value"]);
+    network.until(&["node", "transfer-leader", "bank", "--administrator", "acme.key"]);
+    let leads = || {
+        let status = network.quipu(&["network", "status"]).expect(0).json();
+        let nodes = status["nodes"].as_array().unwrap().clone();
+        nodes
+            .iter()
+            .any(|node| node["name"] == "bank" && node["role"] == "leader")
+    };
+    let begun = Instant::now();
+    while !leads() {
+        assert!(begun.elapsed() < Duration::from_secs(30), "bank does not lead");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+
+    // One that was never started has no vote to get.
+    network.init("dune");
+    network.change(&["node", "add", "dune/node.pub.toml"]);
+    let promote = ["node", "promote", "dune", "--timeout", "3s"];
+    let refused = network.quipu(&[&promote[..], &BOTH].concat()).expect(6).error();
+    assert_eq!(refused.0, "behind");
+
+    network.stop("city");
+    // Until the leader knows that it is gone, the change would begin, and wait for it.
+    std::thread::sleep(Duration::from_secs(5));
+    let remove = ["node", "remove", "acme"];
+    let refused = network.quipu(&[&remove[..], &BOTH].concat()).expect(6).error();
+    assert_eq!(
+        refused,
+        (
+            "no_quorum".to_owned(),
+            "of 2 voters 2 must answer, and 1 do; silent: city".to_owned()
+        )
+    );
+    network.until(&["tx", "put", "last", "value"]);
+}

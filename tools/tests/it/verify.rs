@@ -1,0 +1,166 @@
+//! End to end: chains of running nodes and of copies, verified at each level, and held against each other.
+
+use std::path::Path;
+
+use quipu_crypto::id::{Height, Incarnation};
+use quipu_crypto::key_file;
+use quipu_ledger::block::Block;
+use quipu_ledger::evidence::Evidence;
+use quipu_ledger::store::{LogChange, Store};
+use crate::run::{Said, command, node_program, said, text};
+use serde_json::Value;
+
+/// A network of three in the folder `net` of another one, in which all is run.
+struct Network {
+    dir: tempfile::TempDir,
+}
+
+impl Network {
+    fn up() -> Self {
+        let network = Self {
+            dir: tempfile::tempdir().unwrap(),
+        };
+        network
+            .quipu(&["network", "up", "--dir", "net", "--nodes", "3", "--detach"])
+            .expect(0);
+        network
+    }
+
+    fn quipu(&self, words: &[&str]) -> Said {
+        let mut command = command(self.dir.path(), &[&["--output", "json"], words].concat());
+        said(
+            command
+                .env("QUIPU_NETWORK", "net")
+                .env("QUIPU_NODE_BIN", node_program()),
+        )
+    }
+
+    /// `verify`, with the genesis.
+    fn verify(&self, words: &[&str]) -> Said {
+        self.quipu(&[&["verify", "--genesis", "net/genesis.toml"], words].concat())
+    }
+
+    fn put(&self, value: &str) {
+        self.quipu(&["tx", "put", "key", value, "--wait", "certified"])
+            .expect(0);
+    }
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        let _ = self.quipu(&["network", "down"]);
+    }
+}
+
+fn height(report: &Value) -> u64 {
+    text(&report["height"]).parse().unwrap()
+}
+
+#[test]
+fn the_chain_of_a_running_node_is_verified_by_its_headers_or_by_all_of_it() {
+    let network = Network::up();
+    (0..3).for_each(|value| network.put(&value.to_string()));
+    let headers = network.verify(&["node2", "--level", "headers"]).expect(0).json();
+    assert_eq!(
+        (&headers["level"], &headers["transactions"]),
+        (&"headers".into(), &"0".into())
+    );
+    assert!(height(&headers) >= 3 && !headers["certified"].is_null(), "{headers}");
+    let replay = network.verify(&["node2"]).expect(0).json();
+    assert_eq!(
+        (&replay["transactions"], &replay["findings"]),
+        (&"3".into(), &Value::Array(vec![]))
+    );
+
+    // A copy of one of them, taken earlier than what the others have by now.
+    network.quipu(&["network", "stop", "node1"]).expect(0);
+    network.put("later");
+    let behind = network.verify(&["net/node1", "--against", "node2"]).expect(0).json();
+    assert_eq!(
+        (&behind["ok"], &behind["against"]["relation"]),
+        (&true.into(), &"shorter".into())
+    );
+    assert!(height(&behind["against"]) > height(&behind), "{behind}");
+    let nobody = network.verify(&["net/node1", "--against", "node1"]).expect(5);
+    assert_eq!(nobody.out, "", "the node is stopped: nothing was compared");
+}
+
+/// Makes a copy of the chain in `from` whose last block with transactions is another one, signed by the same leader.
+fn rewrite(net: &Path, from: &Path, into: &Path) -> Height {
+    let scratch = tempfile::tempdir().unwrap();
+    let store = Store::open_read_only(from, scratch.path()).unwrap();
+    let block = |height| store.block(Height(height)).unwrap().unwrap();
+    let mut blocks: Vec<Block> = (0..=store.tip().height.get()).map(block).collect();
+    while blocks.last().unwrap().transactions().is_empty() {
+        blocks.pop();
+    }
+    let last = blocks.pop().unwrap();
+    let mut nodes = blocks[0].membership().unwrap().nodes.iter();
+    let leader = nodes.find(|node| node.slot == last.header().proposer).unwrap();
+    let key = key_file::read(&net.join(&leader.name).join("node.key"), None).unwrap();
+    let mut header = last.header().clone();
+    header.time = header.time.plus(1);
+    let signature = key.sign(&header.hash());
+    blocks.push(Block::new(header, Some(signature), last.body().clone()).unwrap());
+
+    let copy = Store::create(into, store.network(), &blocks[0], Incarnation::default()).unwrap();
+    let height = last.header().height;
+    let append = blocks.into_iter().skip(1).map(LogChange::Append);
+    let changes: Vec<LogChange> = append.chain([LogChange::CommitHint(height)]).collect();
+    copy.write_log(&changes, true).unwrap();
+    height
+}
+
+#[test]
+fn a_leader_who_wrote_two_histories_is_named_in_a_file_that_convinces_others() {
+    let network = Network::up();
+    (0..3).for_each(|value| network.put(&value.to_string()));
+    network.quipu(&["network", "down"]).expect(0);
+    let same = network
+        .verify(&["net/node1", "--against", "net/node2"])
+        .expect(0)
+        .json();
+    assert_eq!(
+        (&same["against"]["findings"], &same["against"]["liars"]),
+        (&Value::Array(vec![]), &Value::Array(vec![]))
+    );
+
+    network.quipu(&["export", "net/node2", "--out", "chain"]).expect(0);
+    let exported = network.verify(&["chain", "--against", "net/node3"]).expect(0).json();
+    assert_eq!(exported["against"]["findings"], Value::Array(vec![]));
+
+    let dir = network.dir.path();
+    let data = dir.join("net/node1/data");
+    let store = if data.join("CURRENT").exists() {
+        data
+    } else {
+        data.join("store")
+    };
+    let height = rewrite(&dir.join("net"), &store, &dir.join("forged"));
+    let alone = network.verify(&["forged"]).expect(0).json(); // sound by itself
+    assert_eq!(text(&alone["on_trust"]), "1");
+    network.verify(&["forged", "--certified"]).expect(3);
+    network.quipu(&["export", "forged", "--out", "false"]).expect(0);
+    for forged in ["forged", "false"] {
+        let said = network.verify(&[forged, "--against", "net/node1"]).expect(3);
+        assert_eq!(said.json()["against"]["findings"][0]["kind"], "fork", "{forged}");
+    }
+    let said = network
+        .verify(&["net/node1", "--against", "forged", "--evidence", "proofs"])
+        .expect(3);
+    let against = &said.json()["against"];
+    assert_eq!(
+        (&against["relation"], &against["findings"][0]["kind"]),
+        (&"fork".into(), &"fork".into())
+    );
+    assert_eq!(text(&against["there"]["height"]), height.to_string());
+    let liar = &against["liars"][0];
+    assert_eq!(
+        (&liar["slot"], &liar["lie"]),
+        (&against["there"]["proposer"], &"two_blocks".into())
+    );
+    let evidence = std::fs::read(dir.join(text(&liar["evidence"]))).unwrap();
+    let genesis = quipu_genesis::ceremony::read_complete(&dir.join("net/genesis.toml")).unwrap();
+    let guilty = Evidence::decode(&evidence).unwrap().verify(&genesis.block()).unwrap();
+    assert_eq!(guilty.slot.to_string(), text(&liar["slot"]));
+}
