@@ -33,40 +33,42 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make a node's directory: its key, its incarnation, its configuration and the public file for the genesis
+    /// Create a node directory: key, incarnation (the identifier of this installation), configuration and the public
+    /// file for the genesis
     Init(Init),
-    /// Run the node of a directory until SIGTERM or SIGINT
+    /// Run a node from its directory until SIGTERM or SIGINT
     Run {
-        /// The node's directory, with the network's genesis.toml in it
+        /// The node's directory, which must contain the network's genesis.toml
         #[arg(long)]
         dir: PathBuf,
-        /// Opens an encrypted key
+        /// Passphrase of the node's key, if the key is encrypted
         #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
         passphrase: Option<String>,
         /// Log filter, overrides the configuration (e.g. info, quipu_node=debug)
         #[arg(long, env = "QUIPU_LOG")]
         log: Option<String>,
     },
-    /// Make the key that is to follow the one in use; `quipu node rotate` then has the network know it
+    /// Generate the node's next key; then register it with the network using `quipu node rotate`
     Rotate {
         /// The node's directory
         #[arg(long)]
         dir: PathBuf,
-        /// host:port under which the others will reach it from then on, where that changes too
+        /// New host:port at which other nodes will reach this node, if the address changes too
         #[arg(long)]
         address: Option<String>,
-        /// Encrypt the key with this passphrase: that of the key in use
+        /// Encrypt the new key with this passphrase, which must be that of the current key
         #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
         passphrase: Option<String>,
     },
-    /// The quorum is lost for good: go on from this node's chain, as the network's organisations decide
+    /// Force recovery after permanent loss of quorum: continue from this node's chain, with the approval of the
+    /// network's organisations
     Recover(Recover),
-    /// Look at a configuration
+    /// Inspect a node's configuration
     Config {
         #[command(subcommand)]
         command: ConfigCommand,
     },
-    /// Print the completions for a shell
+    /// Print a shell completion script
     Completions(Completions),
     /// Print the man page, or write one for each command into a directory
     Man(Man),
@@ -74,19 +76,19 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct Init {
-    /// The directory to make
+    /// The directory to create
     #[arg(long)]
     dir: PathBuf,
     /// The node's name, unique in the network
     #[arg(long)]
     name: String,
-    /// host:port under which the others will reach it (UDP)
+    /// host:port at which other nodes will reach this node (UDP)
     #[arg(long)]
     address: String,
-    /// Where it listens; the port of --address on every interface if not given
+    /// Address to listen on (default: the port of --address on every interface)
     #[arg(long)]
     listen: Option<SocketAddr>,
-    /// Where operators ask for its health and metrics (TCP); on 127.0.0.1, 100 above its port, if not given
+    /// TCP address of the health and metrics endpoints (default: 127.0.0.1, at the node's port plus 100)
     #[arg(long, value_name = "LISTEN")]
     operations: Option<SocketAddr>,
     /// Encrypt the key with this passphrase
@@ -96,12 +98,12 @@ struct Init {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Check configuration, key, genesis and incarnation of a directory without starting anything
+    /// Check the configuration, key, genesis and incarnation in a node directory without starting the node
     Check {
         /// The node's directory
         #[arg(long)]
         dir: PathBuf,
-        /// Opens an encrypted key
+        /// Passphrase of the node's key, if the key is encrypted
         #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
         passphrase: Option<String>,
     },

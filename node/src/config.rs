@@ -46,7 +46,7 @@ pub struct ConfigFile {
     /// `text` or `json`.
     #[serde(default)]
     pub log_format: LogFormat,
-    /// Most connections of clients at a time.
+    /// Maximum number of concurrent client connections.
     #[serde(default = "default_max_clients")]
     pub max_clients: usize,
     /// Memory.
@@ -58,7 +58,8 @@ pub struct ConfigFile {
     /// How blocks are executed.
     #[serde(default)]
     pub execution: Execution,
-    /// Nodes to ask for the way, where the genesis and the own chain name nobody who is still there: `KEY@host:port`.
+    /// Seed nodes, each as `KEY@host:port`. They are asked for the current membership if none of the nodes listed in
+    /// the genesis or in this node's chain is still available.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub contacts: Vec<Contact>,
     /// Copies of the store.
@@ -125,13 +126,13 @@ pub enum LogFormat {
     Json,
 }
 
-/// How much memory the store may take.
+/// Memory limits of the store (RocksDB).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Memory {
-    /// For blocks of tables, MiB.
+    /// Size of the block cache, in MiB.
     pub cache_mib: usize,
-    /// For what is not yet in a table, MiB.
+    /// Total size of the write buffers (memtables), which hold data not yet flushed to a table file, in MiB.
     pub write_buffers_mib: usize,
 }
 
@@ -144,14 +145,14 @@ impl Default for Memory {
     }
 }
 
-/// How the disk is looked after.
+/// Free-space limit and background checks for corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Disk {
-    /// With less free space than this the node takes no blocks and does not lead, MiB. What is in memory must still fit
-    /// when it is written, so it is not less than `memory.write_buffers_mib`; 0 switches the floor off.
+    /// Minimum free disk space, in MiB. Below it, the node accepts no blocks and does not act as leader. Must be at
+    /// least `memory.write_buffers_mib`, so that buffered writes can still be flushed; 0 disables the limit.
     pub min_free_mib: u64,
-    /// How fast all stored blocks are read again in search of damage, MiB a second; 0 switches it off.
+    /// Rate at which all stored blocks are re-read to detect corruption, in MiB per second; 0 disables scrubbing.
     pub scrub_mib_per_second: u64,
 }
 
@@ -164,26 +165,28 @@ impl Default for Disk {
     }
 }
 
-/// How blocks are executed. Nodes need not agree on it: the outcome is the same.
+/// Block execution. Nodes may use different settings: the results are the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Execution {
-    /// Threads that execute a block together; 1: in order, without any; 0: one for every two cores.
+    /// Number of threads that execute a block in parallel. 1 executes sequentially, without worker threads; 0 uses one
+    /// thread for every two cores.
     pub threads: usize,
 }
 
-/// How much of the past a node fetches and keeps. Headers, certificates and the index of transactions it always keeps.
+/// How much block history the node fetches and retains. Headers, certificates and the transaction index are always
+/// retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct History {
-    /// A node that is so many blocks behind takes a snapshot of the state and fetches the blocks before it later; 0: it
-    /// executes all of them.
+    /// If the node is this many blocks behind, it downloads a state snapshot and backfills the earlier blocks later. 0
+    /// disables this: the node executes every block.
     pub snapshot_blocks: u64,
-    /// So many of the last blocks keep their transactions, and at least those of `keep_hours`; 0: all do, unless
-    /// `keep_hours` says otherwise.
+    /// Retain the transactions of this many most recent blocks, and of any block that `keep_hours` retains. 0 sets no
+    /// limit by count; if both settings are 0, nothing is pruned.
     pub keep_blocks: u64,
-    /// The blocks of so many hours keep their transactions, and at least `keep_blocks`; 0: all do, unless `keep_blocks`
-    /// says otherwise.
+    /// Retain the transactions of the blocks from this many most recent hours, and of any block that `keep_blocks`
+    /// retains. 0 sets no limit by age; if both settings are 0, nothing is pruned.
     pub keep_hours: u64,
 }
 
@@ -197,12 +200,12 @@ impl Default for History {
     }
 }
 
-/// Where backups go. Whoever asks for one has no say in it.
+/// Where backups are written. The client that requests a backup cannot choose the location.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Backup {
-    /// Their folder, in the node's directory where it is not absolute. On the store's own file system a backup takes
-    /// little room at first, for it shares the store's files; elsewhere it is a whole copy.
+    /// Directory for backups; a relative path is resolved against the node's directory. On the same file system as the
+    /// store, a backup initially takes little space because it shares the store's files; elsewhere it is a full copy.
     pub dir: PathBuf,
 }
 

@@ -15,20 +15,20 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::verify::Check;
 
-/// Backups: copies of running nodes, and new nodes made from them.
+/// Back up running nodes, verify backups, and restore them as new nodes.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
-    /// Ask a running node for a backup. It goes where the node's own configuration says.
+    /// Request a backup from a running node. The node's configuration determines where it is written.
     Create(create::Create),
     /// Check a backup: its files against its manifest, then the whole chain and state.
     Verify(Verify),
-    /// Make the directory of a new node from a backup.
+    /// Create a new node directory from a backup.
     Restore(restore::Restore),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
-    /// The folder of the backup.
+    /// The backup directory.
     backup: PathBuf,
     #[command(flatten)]
     check: Check,

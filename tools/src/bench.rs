@@ -47,15 +47,15 @@ const MOST: u64 = 1_000_000_000;
 /// What the transactions do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Workload {
-    /// Each sets one key to --value-bytes of random bytes.
+    /// Each transaction sets one key to --value-bytes random bytes.
     #[default]
     Put,
-    /// Each reads two of --key-count accounts, and moves 1 from one to the other if neither has changed since:
-    /// contended where keys are few or drawn as Zipf says. A transfer that came too late fails, is counted under
-    /// `requirement_failed`, and is not tried again. Signed when the accounts are read, within the measured time.
-    /// In the end the balances are summed up: none may be lost.
+    /// Each transaction reads two of --key-count accounts and moves 1 from one to the other, if neither has changed
+    /// since the read. Contention is high with few keys or a Zipf distribution. A conflicting transfer fails, is
+    /// counted under `requirement_failed`, and is not retried. Transfers are signed after the reads, within the
+    /// measured time. At the end, the balances are summed to check that the total is unchanged.
     Transfer,
-    /// Reads and puts of --key-count keys that are there before; --reads of a hundred steps are reads.
+    /// Reads and puts on --key-count preloaded keys; --reads sets the percentage of reads.
     Mixed,
 }
 
@@ -70,99 +70,100 @@ impl Workload {
 }
 
 const MEASURED: &str = "\
-What is measured: the latency of a transaction is the time from its sending (with --rate: from the moment when it was \
-due) until the node that was asked has executed it and the answer is here; that of a transfer has the reads of both \
-accounts in it. Committed are those that were executed with effect; `failed` ones stand in the chain without effect; \
-`rejected` ones are in no block.
+Latency: the time from sending a transaction (with --rate: from its scheduled time) until the node has executed it \
+and the response has arrived. For a transfer, this includes reading both accounts. Committed transactions were \
+executed and took effect; `failed` ones are in the chain but had no effect; `rejected` ones are in no block.
 
-What is sent again: in a closed loop what a node was too busy for, after the pause that it asks for (counted as \
-busy_answers); with --rate nothing is, it counts as rejected. What nobody answered for is sent again until its fate is \
-known (counted as resent), its time goes on. A client that was told busy sends little more than the node finishes, \
-and answers busy itself to the rest: those count alike.
+Retries: in a closed loop, a request that a node was too busy to accept is retried after the delay that the node asks \
+for (counted as busy_answers); with --rate it is not retried and counts as rejected. A request without a response is \
+resent until its outcome is known (counted as resent), and its latency includes that time. After a busy response, the \
+client sends only slightly more than the node completes and answers the rest with busy itself; both kinds of busy \
+response are counted together.
 
-Beside it, just before: how many signatures this machine checks and how many synced writes it makes in a second. All \
-transactions are of one sender, which makes checking them in a batch a little cheaper than those of many. And a bare \
-put: how long as many threads as nodes decide take for the messages, signature checks and synced writes that no put \
-can do without, one after the other. What a single client waits longer, software takes.
+Baselines, measured just before the run: signature verifications and synced writes per second on this machine. All \
+transactions have one sender, which makes batch verification slightly cheaper than with many senders. The bare put is \
+the time that one thread per voting node takes for the messages, signature checks and synced writes that every put \
+requires, in sequence. Any latency that a single client sees beyond that is software overhead.
 
-Stolen is the time for which the host of a virtual machine kept its cores from running during the run, all cores \
-together, on the machine of this command. Whatever is under way then waits: a little of it can decide the p99.
+Stolen time: how long the hypervisor kept the cores of the machine running this command from running during the \
+benchmark, summed over all cores. Requests in flight wait during that time, so even a little can determine the p99.
 
-Of each process, between the first step and the last answer: processor time, bytes that it caused to be written to a \
-disk, memory; and of each node the time that transactions waited for each stage and that each stage took, within an \
-eighth. Per transaction means per executed one. What a store still holds in memory is not written yet, and what an \
-earlier run left there may be written in this one: bytes written are of use after a long run only.
+Per process, from the first operation to the last response: CPU time, bytes written to disk, and memory. Per node: \
+the waiting time and processing time of each pipeline stage, accurate to within one eighth. Per-transaction figures \
+count executed transactions. Data that a store still buffers in memory is not counted as written, and data buffered \
+by an earlier run may be written during this one, so bytes written are meaningful only for long runs.
 
-Signed before the clock starts: everything, or as much as half of --memory takes; the rest is signed by one thread \
-during the run, and whenever a sender finds nothing ready that is an underrun. Transfers are signed during the run.";
+Signing: transactions are signed before the measurement starts, as many as fit in half of --memory. One thread signs \
+the rest during the run; each time a sender finds no signed transaction ready counts as an underrun. Transfers are \
+always signed during the run.";
 
 /// Measure throughput and latency of signed transactions.
 #[derive(Args, Debug)]
 #[command(after_long_help = MEASURED)]
 pub(crate) struct Bench {
-    /// Clients that each wait for an answer before they send the next (closed loop). With --rate: most that are sent
-    /// and not answered.
+    /// Number of concurrent clients, each waiting for a response before its next request (closed loop). With --rate:
+    /// the maximum number of requests in flight.
     #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     clients: u32,
-    /// Send everything to this node, instead of to the one that leads.
+    /// Send all requests to this node instead of the leader.
     #[arg(long, value_name = "NODE")]
     through: Option<String>,
-    /// Connections that the clients share. One has a few thousand calls under way at most; what is beyond that waits in
-    /// the client, so a node is overloaded by several only.
+    /// Number of connections that the clients share. A connection carries at most a few thousand requests in flight and
+    /// the rest wait in the client, so overloading a node takes several connections.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     connections: u32,
-    /// How long to send.
+    /// Duration of the run, in seconds.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3_600))]
     seconds: u32,
-    /// Take so many steps, however long it takes, instead of for some seconds.
+    /// Run this many operations instead of running for a fixed time.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MOST))]
     transactions: Option<u64>,
-    /// Open loop: so many a second become due, whether or not earlier ones were answered.
+    /// Open loop: schedule this many operations per second, whether or not earlier ones have completed.
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
-    /// Length of a value. Values are random bytes, which do not compress.
+    /// Size of each value. Values are random bytes, which do not compress.
     #[arg(long, value_name = "BYTES", default_value_t = 200)]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=200_000))]
     value_bytes: u32,
-    /// Memory for what is signed before the clock starts. What does not fit is signed while it runs, which takes
-    /// processor time from nodes on the same machine.
+    /// Memory for transactions signed before the measurement starts. Those that do not fit are signed during the run,
+    /// which takes CPU time from nodes on the same machine.
     #[arg(long, value_name = "MIB", default_value_t = MEMORY_MIB)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=65_536))]
     memory: u64,
     /// What the transactions do.
     #[arg(long, value_enum, default_value_t)]
     workload: Workload,
-    /// Which keys are written and read (default: fresh for put, uniform for the others).
+    /// Key distribution for writes and reads (default: fresh for put, uniform for the other workloads).
     #[arg(long, value_enum)]
     keys: Option<Keys>,
-    /// How many keys, or accounts, there are to draw from.
+    /// Number of keys, or accounts, to choose from.
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     #[arg(value_parser = clap::value_parser!(u32).range(2..=100_000_000))]
     key_count: u32,
-    /// What all keys begin with, after `bench/` (default: a new name). Runs of one name meet each other's keys, and
-    /// overwrite each other's fresh ones.
+    /// Prefix of all keys, after `bench/` (default: a new name). Runs with the same name share their keys and overwrite
+    /// each other's fresh keys.
     #[arg(long, value_name = "NAME")]
     key_space: Option<String>,
-    /// How uneven Zipf is: 0 is even, 0.99 is usual.
+    /// Skew of the Zipf distribution: 0 is uniform, 0.99 is typical.
     #[arg(long, value_name = "EXPONENT", default_value_t = 0.99, value_parser = read_exponent)]
     zipf_exponent: f64,
-    /// What the drawing of keys, values and reads begins with: the same seed draws the same.
+    /// Random seed for choosing keys, values and reads; the same seed gives the same sequence.
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     seed: u64,
-    /// How many of a hundred steps of a mixed workload are reads.
+    /// Percentage of operations that are reads in the mixed workload.
     #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u32).range(0..=100))]
     reads: u32,
-    /// Read what the asked node has executed, which may be old, instead of what is committed.
+    /// Read the queried node's local state, which may be stale, instead of the latest committed state.
     #[arg(long)]
     local_reads: bool,
-    /// Write the report as a page, too: one file with all its plots, nothing from elsewhere.
+    /// Also write the report as a self-contained HTML file with all plots.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
-    /// Measure nothing: make the page of a report that was saved (--output json), or of several as `cargo xtask bench`
-    /// saves them.
+    /// Instead of running a benchmark, render a saved report (--output json) as HTML, or a set of reports saved by
+    /// `cargo xtask bench`.
     #[arg(long, value_name = "FILE", requires = "html")]
     render: Option<PathBuf>,
-    /// Where to write.
+    /// The namespace to write to.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
     #[command(flatten)]

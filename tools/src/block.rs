@@ -14,7 +14,7 @@ use crate::scar;
 use crate::session::{READ_TIMEOUT, Session, unexpected};
 use crate::value::{time_text, with};
 
-/// Blocks.
+/// Inspect blocks.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Block {
     /// Show an executed block.
@@ -23,7 +23,7 @@ pub(crate) enum Block {
 
 #[derive(Args, Debug)]
 pub(crate) struct Show {
-    /// Which; the last executed one where it is left away.
+    /// Height of the block (default: the last executed block).
     height: Option<Height>,
     #[command(flatten)]
     identity: Identity,

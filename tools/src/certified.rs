@@ -23,13 +23,14 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Why there may be nothing newer.
 const IDLE: &str = "a network makes a new certificate after its next transaction";
 
-/// What a reader demands of a proof in a file.
+/// Requirements that a proof file must meet.
 #[derive(Args, Debug)]
 pub(crate) struct Demanded {
-    /// A block that you know to be in the chain: nodes that left before it can prove nothing false then.
+    /// A block that you know to be in the chain. Nodes that left the network before this block then cannot forge a
+    /// proof.
     #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name)]
     trust: Option<(Height, Hash)>,
-    /// Refuse a proof whose certified block is older, by this machine's clock.
+    /// Reject a proof whose certified block is older than this, by this machine's clock.
     #[arg(long, value_name = "TIME", value_parser = read_duration)]
     max_age: Option<Duration>,
 }

@@ -37,26 +37,26 @@ use crate::value::read_duration;
 /// How often it is looked whether a change holds.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Who approves, and what becomes of the request.
+/// Options for approving and submitting a membership change request.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Asking {
     #[command(flatten)]
     approving: Approving,
-    /// Sign only: write the request into this file instead of sending it. Others add their approval with `quipu request
-    /// sign`, and one sends it with `quipu request send`.
+    /// Sign the request and write it to this file instead of sending it. Other administrators approve it with
+    /// `quipu request sign`; then submit it with `quipu request send`.
     #[arg(long, value_name = "FILE")]
     sign: Option<PathBuf>,
-    /// How long the request can be used.
+    /// How long the request is valid.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = read_duration)]
     expires_in: Duration,
     #[command(flatten)]
     identity: Identity,
 }
 
-/// The administrators at this command line.
+/// The administrators who approve with this command.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Approving {
-    /// The key file of an administrator who approves; once for each of them (default for a development network: its
+    /// Key file of an approving administrator; repeat for each one (default for a development network: its
     /// administrator.key).
     #[arg(long = "administrator", value_name = "FILE")]
     administrators: Vec<PathBuf>,

@@ -33,10 +33,10 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// What every verb may be told.
+/// Options accepted by every subcommand.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Global {
-    /// Write data as text or as JSON (one object; errors too, on standard error).
+    /// Output format. JSON output is one object; errors are then JSON too, on standard error.
     #[arg(
         long,
         global = true,
@@ -46,7 +46,7 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) output: Format,
-    /// The network: the directory of `network up`, or a genesis file.
+    /// The network to use: a directory created by `network up`, or a genesis file.
     #[arg(
         long,
         global = true,
@@ -56,7 +56,8 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) network: Option<PathBuf>,
-    /// A node to ask first, as `quipu node list` shows it: for a network whose founding nodes are gone. Once for each.
+    /// A seed node to contact first, as shown by `quipu node list`. Needed if the nodes listed in the genesis are gone.
+    /// Can be repeated.
     #[arg(
         long = "contact",
         global = true,
@@ -66,12 +67,13 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) contacts: Vec<Contacts>,
-    /// How long to wait for the network (default: 10s for reads, 30s for a transaction, 120s for each of many).
+    /// How long to wait for the network (default: 10s for reads, 30s for a transaction, 120s for each transaction of a
+    /// bulk submission).
     #[arg(long, global = true, value_name = "TIME", value_parser = read_duration)]
     pub(crate) timeout: Option<Duration>,
 }
 
-/// Who speaks to the network.
+/// The identity used to connect to the network.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Identity {
     /// The key file of a member (default for a development network: its client.key).
@@ -86,68 +88,68 @@ pub(crate) struct Identity {
     pub(crate) key: Option<PathBuf>,
 }
 
-/// The verbs.
+/// The subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Development networks of real nodes on this machine.
+    /// Run development networks of real nodes on this machine.
     #[command(subcommand)]
     Network(network::Network),
-    /// The nodes that take part: list, add, promote, remove, change keys, choose the leader.
+    /// Manage nodes: list, add, promote, remove, rotate keys, transfer leadership.
     #[command(subcommand)]
     Node(node::Node),
-    /// The members, who may send transactions: list, add, revoke, change keys.
+    /// Manage members, the accounts that may send transactions: list, add, revoke, rotate keys.
     #[command(subcommand)]
     Member(member::Member),
-    /// Requests for a change of membership that several administrators sign.
+    /// Show, sign and send membership change requests that need several administrators' signatures.
     #[command(subcommand)]
     Request(request::Request),
-    /// Keys: make one, look at one.
+    /// Generate and inspect keys.
     #[command(subcommand)]
     Key(key::Key),
-    /// The ceremony: from the files of the organisations to a signed genesis.
+    /// Build a signed genesis from the organisations' public files (the genesis ceremony).
     #[command(subcommand)]
     Genesis(genesis::Genesis),
-    /// Transactions: make, send, look up.
+    /// Create, send and look up transactions.
     #[command(subcommand)]
     Tx(tx::Tx),
-    /// Receipts: what proves a transaction to outsiders, offline.
+    /// Get and verify receipts, which prove a transaction to third parties offline.
     #[command(subcommand)]
     Receipt(receipt::Receipt),
-    /// Evidence: what proves to everybody that a node has lied.
+    /// Verify evidence that a node has misbehaved.
     #[command(subcommand)]
     Evidence(evidence::Evidence),
-    /// State proofs: what shows to outsiders what a key held, or that it held nothing.
+    /// Verify state proofs, which prove a key's value or its absence to third parties.
     #[command(subcommand)]
     Proof(proof::Proof),
     /// Read the value of a key.
     Get(get::Get),
-    /// Read the keys with a prefix, in order.
+    /// List the keys that start with a prefix, in order.
     Scan(scan::Scan),
     /// Read all versions of a key, oldest first.
     History(history::History),
-    /// Blocks.
+    /// Inspect blocks.
     #[command(subcommand)]
     Block(block::Block),
-    /// Follow the chain as it is executed.
+    /// Stream blocks as they are executed.
     Watch(watch::Watch),
-    /// Watch the nodes: roles, heights, rates, queues, and where transactions wait.
+    /// Monitor the nodes: roles, heights, rates, queues, and where transactions wait.
     Top(top::Top),
-    /// Look at a node's configuration, disk, limits, clock and peers, and say what to do.
+    /// Check a node's configuration, disk, limits, clock and peers, and suggest fixes.
     Doctor(doctor::Doctor),
-    /// Check a stopped node, a copy or an export, offline; or the chain of a running node; or compare two of these.
+    /// Verify a stopped node, a copy or an export offline, verify a running node's chain, or compare two of these.
     Verify(verify::Verify),
-    /// Write the whole chain of a stopped node, a copy or a backup into one file.
+    /// Export the whole chain of a stopped node, a copy or a backup to one file.
     Export(export::Export),
-    /// Make a copy of the chain from an export, and verify all of it on the way.
+    /// Create a copy of the chain from an export, fully verifying it in the process.
     Import(import::Import),
-    /// Backups: copies of running nodes, and new nodes made from them.
+    /// Back up running nodes, verify backups, and restore them as new nodes.
     #[command(subcommand)]
     Backup(backup::Backup),
     /// Measure throughput and latency of signed transactions.
     Bench(bench::Bench),
-    /// Print the completions for a shell.
+    /// Print a shell completion script.
     Completions(documents::Completions),
-    /// Print the man page of a verb, or write all into a directory.
+    /// Print the man page of a subcommand, or write all man pages to a directory.
     Man(documents::Man),
 }
 

@@ -17,13 +17,13 @@ use crate::cli::path_parser;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// Look at a node's configuration, disk, limits, clock and peers, and say what to do.
+/// Check a node's configuration, disk, limits, clock and peers, and suggest fixes.
 #[derive(Args, Debug)]
 pub(crate) struct Doctor {
-    /// The node's directory, running or not.
+    /// The node's directory; the node may be running or stopped.
     #[arg(value_name = "DIR", value_parser = path_parser())]
     dir: PathBuf,
-    /// Opens an encrypted key.
+    /// Passphrase of the node's key, if the key is encrypted.
     #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
     passphrase: Option<String>,
 }

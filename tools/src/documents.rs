@@ -9,10 +9,10 @@ use crate::cli::Cli;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// Print the completions for a shell.
+/// Print a shell completion script.
 #[derive(Args, Debug)]
 pub(crate) struct Completions {
-    /// Which shell.
+    /// The shell to generate completions for.
     shell: Shell,
 }
 
@@ -24,10 +24,10 @@ impl Completions {
     }
 }
 
-/// Print the man page of a verb, or write all into a directory.
+/// Print the man page of a subcommand, or write all man pages to a directory.
 #[derive(Args, Debug)]
 pub(crate) struct Man {
-    /// The verb, like `tx put`; the whole program where none is given.
+    /// The subcommand, such as `tx put` (default: the whole program).
     verb: Vec<String>,
     /// Write all pages into this directory instead.
     #[arg(long, value_name = "DIR", conflicts_with = "verb")]

@@ -21,23 +21,24 @@ use crate::output::Output;
 use crate::value::with;
 use crate::verify::{verdict, watched};
 
-/// Evidence: what proves to everybody that a node has lied, or why one has stopped.
+/// Verify evidence that a node has misbehaved, or evidence of why a node has stopped.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Evidence {
-    /// Check evidence with nothing but the genesis, and tell who has signed what. Exit 3 where it proves nothing.
+    /// Verify evidence using only the genesis, and show who signed what. Exits with 3 if it proves nothing.
     Verify(Verify),
 }
 
-/// Check evidence with nothing but the genesis, and tell who has signed what.
+/// Verify evidence using only the genesis, and show who signed what.
 ///
-/// Nodes keep it in their directories: `evidence-*` against one that has lied; `contradiction-*` and `divergence-*`
-/// where they have stopped, for a majority has signed another block, or another result, than they had.
+/// Nodes store evidence in their directories: `evidence-*` files against a node that misbehaved, and `contradiction-*`
+/// or `divergence-*` files if they stopped because a majority signed a different block or a different execution result
+/// from their own.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
     #[command(flatten)]
     offline: Offline,
-    /// A stopped node's directory, or a copy of it: whether an image of the state is false shows only to who has the
-    /// chain.
+    /// A stopped node's directory, or a copy of it. Needed for evidence about a state snapshot, which can only be
+    /// checked against the chain.
     #[arg(long, value_name = "DIR")]
     copy: Option<PathBuf>,
 }

@@ -22,15 +22,15 @@ use crate::output::{self, Output};
 use crate::progress::Progress;
 use target::Target;
 
-/// Write the whole chain of a stopped node, a copy or a backup into one file.
+/// Export the whole chain of a stopped node, a copy or a backup to one file.
 #[derive(Args, Debug)]
 pub(crate) struct Export {
     /// A node's directory, its data directory, a copy of it, or a backup.
     dir: PathBuf,
-    /// What to write.
+    /// The export format.
     #[arg(long, value_enum, default_value_t)]
     format: Format,
-    /// Where to write it (default: standard output).
+    /// The output file (default: standard output).
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -38,10 +38,10 @@ pub(crate) struct Export {
 /// How an export is written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// Everything that is signed: `quipu verify` checks it with the genesis alone, `quipu import` makes a copy of it.
+    /// All signed data: `quipu verify` checks it using only the genesis, and `quipu import` creates a copy from it.
     #[default]
     Blocks,
-    /// One JSON object a line and block, with transactions and results, for other programs to read. Proves nothing.
+    /// One line of JSON per block, with transactions and results, for other programs to read. Cannot be verified.
     Ndjson,
 }
 

@@ -19,29 +19,29 @@ use crate::failure::{Exit, Failure};
 use crate::output::Output;
 use crate::passphrase;
 
-/// The ceremony: from the files of the organisations to a signed genesis.
+/// Build a signed genesis from the organisations' public files (the genesis ceremony).
 #[derive(Debug, Subcommand)]
 pub(crate) enum Genesis {
-    /// Write the public file that an organisation hands over: its administrator, members and nodes.
+    /// Write an organisation's public file for the genesis: its administrator, members and nodes.
     Organisation(organisation::Organisation),
-    /// Assemble the files of all organisations into a genesis, which each then signs.
+    /// Assemble the files of all organisations into a genesis, which each organisation then signs.
     New(assemble::New),
     /// Sign a genesis for an organisation, with its administrator's key.
     Sign(Sign),
-    /// Say exactly what is missing or wrong in a genesis; exit 3 unless it is complete.
+    /// Report what is missing or wrong in a genesis. Exits with 3 unless it is complete.
     Check(Check),
-    /// Show who takes part under which rules.
+    /// Show the participants and rules of a genesis.
     Show(show::Show),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Sign {
-    /// The genesis file; the signature is put into it.
+    /// The genesis file; the signature is added to it.
     file: PathBuf,
     /// The administrator's key file.
     #[arg(long, value_name = "FILE", env = "QUIPU_KEY", hide_env_values = true)]
     key: PathBuf,
-    /// The organisation; the one that has this key where it is left away.
+    /// The organisation to sign for (default: the one whose administrator has this key).
     #[arg(long, value_name = "NAME")]
     organisation: Option<String>,
 }

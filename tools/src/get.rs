@@ -16,13 +16,13 @@ use crate::proof::{Proven, Proving};
 use crate::session::{READ_TIMEOUT, Session, unexpected};
 use crate::value::{bytes_json, read_bytes, read_namespace, version_json, with};
 
-/// How fresh a read must be.
+/// Consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
 pub(crate) enum Consistency {
-    /// Sees every write that was acknowledged before; a leader confirms it.
+    /// Sees every previously acknowledged write; confirmed by the leader.
     #[default]
     Linearizable,
-    /// What the node that answers has executed; may be old, needs no leader.
+    /// Reads the responding node's local state; may be stale, but needs no leader.
     Local,
 }
 
@@ -35,16 +35,16 @@ impl From<Consistency> for client_protocol::Consistency {
     }
 }
 
-/// What `get`, `scan` and `history` share.
+/// Options shared by `get`, `scan` and `history`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Reading {
-    /// Where to look.
+    /// The namespace to read from.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     pub(crate) namespace: Namespace,
     /// The key or prefix is given in hex.
     #[arg(long)]
     pub(crate) hex: bool,
-    /// How fresh.
+    /// Consistency level of the read.
     #[arg(long, value_enum, default_value_t)]
     pub(crate) consistency: Consistency,
     #[command(flatten)]
@@ -54,12 +54,12 @@ pub(crate) struct Reading {
 /// Read the value of a key.
 #[derive(Args, Debug)]
 pub(crate) struct Get {
-    /// Which.
+    /// The key to read.
     key: String,
-    /// As it was after the block of this height.
+    /// Read the state as it was after the block at this height.
     #[arg(long, value_name = "HEIGHT")]
     at: Option<Height>,
-    /// Write the value's bytes and nothing else, not even a line end.
+    /// Print only the value's bytes, without a trailing newline.
     #[arg(long)]
     raw: bool,
     #[command(flatten)]

@@ -16,12 +16,12 @@ use crate::value::{bytes_json, read_bytes, read_version, version_json};
 /// Read all versions of a key, oldest first.
 #[derive(Args, Debug)]
 pub(crate) struct History {
-    /// Which.
+    /// The key whose versions to read.
     key: String,
-    /// At most so many.
+    /// Maximum number of versions to return.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Only versions after this one: `next` of the page before.
+    /// Return only versions after this one; pass `next` from the previous page.
     #[arg(long, value_name = "HEIGHT.POSITION", value_parser = read_version)]
     after: Option<Version>,
     #[command(flatten)]

@@ -15,12 +15,12 @@ use crate::output::Output;
 use crate::value::with;
 use crate::verify::{Against, open_export, report_json, report_text, verdict};
 
-/// Make a copy of the chain from an export, and verify all of it on the way.
+/// Create a copy of the chain from an export, fully verifying it in the process.
 #[derive(Args, Debug)]
 pub(crate) struct Import {
-    /// The export, in the format `blocks`.
+    /// The export file, in the `blocks` format.
     file: PathBuf,
-    /// The folder to make: a backup, which `quipu backup restore` makes a node of.
+    /// The directory to create. The result is a backup, which `quipu backup restore` can turn into a node.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     #[command(flatten)]

@@ -13,20 +13,20 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::passphrase;
 
-/// Keys: make one, look at one.
+/// Generate and inspect keys.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Key {
-    /// Make a new Ed25519 key in a file that only you can read, and print its public half.
+    /// Generate an Ed25519 key in a file that only you can read, and print its public key.
     Generate(Generate),
-    /// Print the public half of a key file.
+    /// Print the public key of a key file.
     Show(Show),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Generate {
-    /// The new file.
+    /// The key file to create.
     file: PathBuf,
-    /// Encrypt it under a passphrase, from QUIPU_PASSPHRASE or asked for on the terminal.
+    /// Encrypt the key with a passphrase, taken from QUIPU_PASSPHRASE or prompted for on the terminal.
     #[arg(long)]
     encrypt: bool,
 }

@@ -13,14 +13,14 @@ use crate::output::Output;
 use crate::passphrase;
 use crate::session::{READ_TIMEOUT, Session};
 
-/// The members of a network, who may send transactions: list, add, revoke, change keys.
+/// Manage members, the accounts that may send transactions: list, add, revoke, rotate keys.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Member {
     /// List the members and their roles.
     List(List),
-    /// Let somebody send transactions.
+    /// Add a member, allowing it to send transactions.
     Add(Add),
-    /// Let somebody send no more transactions.
+    /// Revoke members, so that they can no longer send transactions.
     Revoke(Revoke),
     /// Change the key of a member.
     Rotate(Rotate),
@@ -34,15 +34,15 @@ pub(crate) struct List {
 
 #[derive(Args, Debug)]
 pub(crate) struct Add {
-    /// What it is called, unique in the network.
+    /// The member's name, unique in the network.
     name: String,
-    /// Its key: a key file, or its public half in hex.
+    /// The member's key: a key file, or the public key in hex.
     #[arg(value_name = "FILE|HEX")]
     member_key: String,
-    /// A role; rights in namespaces are given to roles. Once for each.
+    /// A role for the member; namespace permissions are granted to roles. Can be repeated.
     #[arg(long = "role", value_name = "ROLE")]
     roles: Vec<String>,
-    /// The organisation that answers for it (default: that of the first administrator).
+    /// The organisation responsible for the member (default: that of the first administrator).
     #[arg(long, value_name = "NAME")]
     organisation: Option<String>,
     #[command(flatten)]
@@ -51,7 +51,7 @@ pub(crate) struct Add {
 
 #[derive(Args, Debug)]
 pub(crate) struct Revoke {
-    /// Whom.
+    /// Names of the members to revoke.
     #[arg(required = true)]
     names: Vec<String>,
     #[command(flatten)]
@@ -60,9 +60,9 @@ pub(crate) struct Revoke {
 
 #[derive(Args, Debug)]
 pub(crate) struct Rotate {
-    /// Whose.
+    /// The member's name.
     name: String,
-    /// The new key: a key file, or its public half in hex.
+    /// The new key: a key file, or the public key in hex.
     #[arg(value_name = "FILE|HEX")]
     member_key: String,
     #[command(flatten)]

@@ -25,22 +25,22 @@ const STOP_WAIT: Duration = Duration::from_secs(15);
 /// How long a node may take until it answers, or a network until it has a leader, unless the user says otherwise.
 const START_WAIT: Duration = Duration::from_secs(60);
 
-/// Development networks of real nodes on this machine.
+/// Run development networks of real nodes on this machine.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Network {
-    /// Make a network in a directory, or start the one that is there, and wait until it has a leader.
+    /// Create a network in a directory, or start the existing one, and wait until it has a leader.
     Up(up::Up),
-    /// Show where each node stands. Takes a genesis file of any network too.
+    /// Show the status of each node. Also accepts the genesis file of any network.
     Status(Status),
     /// Stop one node.
     Stop(Stop),
     /// Start one node.
     Start(Start),
-    /// Stop all nodes. Their data stay, and `network up` starts them again.
+    /// Stop all nodes. Their data is kept, and `network up` starts them again.
     Down(Down),
 }
 
-/// Which development network.
+/// Selects a development network.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Dir {
     /// The network's directory (default: --network or QUIPU_NETWORK).
@@ -60,7 +60,7 @@ pub(crate) struct Status {
 pub(crate) struct Stop {
     /// The node's name, like node1.
     node: String,
-    /// Kill it with SIGKILL: it gets no chance to put anything in order.
+    /// Kill the node with SIGKILL instead of shutting it down gracefully.
     #[arg(long)]
     kill: bool,
     #[command(flatten)]

@@ -12,12 +12,12 @@ use quipu_ledger::block::Block;
 use crate::failure::Failure;
 use crate::session::read_genesis;
 
-/// What is checked, and against what.
+/// The file to verify and the genesis to verify it against.
 #[derive(Args, Debug)]
 pub(crate) struct Offline {
-    /// What is to be checked.
+    /// The file to verify.
     file: PathBuf,
-    /// The genesis file, from someone you trust.
+    /// The genesis file, from a trusted source.
     #[arg(long, value_name = "FILE")]
     genesis: PathBuf,
 }

@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 
 use crate::failure::{Exit, Failure};
 
-/// How data are written.
+/// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// For programs.
+    /// Machine-readable JSON.
     Json,
 }
 

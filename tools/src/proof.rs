@@ -24,14 +24,14 @@ use crate::output::Output;
 use crate::session::{READ_TIMEOUT, Session, unexpected};
 use crate::value::{bytes_json, read_block_name, read_duration, with};
 
-/// State proofs: what shows to outsiders what a key held, or that it held nothing.
+/// Verify state proofs, which prove a key's value or its absence to third parties.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Proof {
-    /// Check a proof with nothing but the genesis, and tell what it proves and by whom. Exit 3 where it is false.
+    /// Verify a proof using only the genesis, and show what it proves and who signed it. Exits with 3 if it is invalid.
     Verify(Verify),
 }
 
-/// Check a proof with nothing but the genesis, and tell what it proves and by whom.
+/// Verify a proof using only the genesis, and show what it proves and who signed it.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
     #[command(flatten)]
@@ -40,19 +40,19 @@ pub(crate) struct Verify {
     demanded: Demanded,
 }
 
-/// How a read is proven.
+/// Options for reading with a proof.
 #[derive(Args, Debug)]
 pub(crate) struct Proving {
-    /// Believe no node: take the answer only with proof that a majority of the voters has signed it.
+    /// Do not trust the responding node: accept the result only with a proof signed by a majority of the voters.
     #[arg(long)]
     pub(crate) proof: bool,
-    /// Write the proof into a file, for `quipu proof verify`.
+    /// Write the proof to a file, for `quipu proof verify`.
     #[arg(long, value_name = "FILE", requires = "proof")]
     out: Option<PathBuf>,
-    /// For readers who trust this block: the way to the voters begins there, and they must name it, too.
+    /// Prove the voter set starting from this trusted block. Verifiers must pass the same block with --trust.
     #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name, requires = "proof")]
     trust: Option<(Height, Hash)>,
-    /// Refuse a state that was certified earlier, by this machine's clock: a node may hide what came after it.
+    /// Reject a state certified longer ago than this, by this machine's clock: a node could be hiding later changes.
     #[arg(long, value_name = "TIME", value_parser = read_duration, requires = "proof")]
     max_age: Option<Duration>,
 }

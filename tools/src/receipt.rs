@@ -18,12 +18,13 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::value::{bytes_json, version_json, with};
 
-/// Receipts: what proves a transaction to outsiders, offline.
+/// Get and verify receipts, which prove a transaction to third parties offline.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Receipt {
-    /// Get the receipt of a transaction, and write it into a file.
+    /// Fetch the receipt of a transaction and write it to a file.
     Get(get::Get),
-    /// Check a receipt with nothing but the genesis, and tell what it proves and by whom. Exit 3 where it is false.
+    /// Verify a receipt using only the genesis, and show what it proves and who signed it. Exits with 3 if it is
+    /// invalid.
     Verify(verify::Verify),
 }
 

@@ -18,26 +18,27 @@ use crate::output::Output;
 use crate::session::{SUBMIT_TIMEOUT, Session};
 use crate::value::time_text;
 
-/// Requests for a change of membership, or for a recovery, that go from one administrator to the next.
+/// Show, sign and send membership change or recovery requests, which administrators pass to each other as files.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Request {
     /// Show what a request changes and who has approved it. Needs no network.
     Show(Show),
     /// Add an administrator's approval to a request. Needs no network.
     Sign(Sign),
-    /// Send a request that enough administrators have approved, and wait until it holds.
+    /// Send a request that enough administrators have approved, and wait until it takes effect.
     Send(Send),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Show {
-    /// The file, as `quipu node` and `quipu member` write it with --sign, and `quipu-node recover` with --request.
+    /// The request file, as written by `quipu node` or `quipu member` with --sign, or by `quipu-node recover` with
+    /// --request.
     file: PathBuf,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Sign {
-    /// The file.
+    /// The request file.
     file: PathBuf,
     #[command(flatten)]
     approving: Approving,
@@ -45,7 +46,7 @@ pub(crate) struct Sign {
 
 #[derive(Args, Debug)]
 pub(crate) struct Send {
-    /// The file.
+    /// The request file.
     file: PathBuf,
     #[command(flatten)]
     identity: Identity,

@@ -16,19 +16,19 @@ use crate::proof::{Proven, Proving, not_yet};
 use crate::session::{READ_TIMEOUT, Session, unexpected};
 use crate::value::{bytes_json, read_bytes, with};
 
-/// Read the keys with a prefix, in order.
+/// List the keys that start with a prefix, in order.
 #[derive(Args, Debug)]
 pub(crate) struct Scan {
-    /// What they begin with; all keys where it is left away.
+    /// The key prefix (default: all keys).
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
-    /// At most so many; with a proof, 1000 at most.
+    /// Maximum number of keys to return; at most 1000 with a proof.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Only keys after this one: `next` of the page before.
+    /// Return only keys after this one; pass `next` from the previous page.
     #[arg(long, value_name = "KEY")]
     after: Option<String>,
-    /// As it was after the block of this height.
+    /// Read the state as it was after the block at this height.
     #[arg(long, value_name = "HEIGHT")]
     at: Option<Height>,
     #[command(flatten)]

@@ -24,10 +24,10 @@ const EVERY: Duration = Duration::from_secs(1);
 /// How long a key may wait.
 const KEYS: Duration = Duration::from_millis(50);
 
-/// Watch the nodes of a network: roles, heights, rates, queues, and where transactions wait.
+/// Monitor the nodes of a network: roles, heights, rates, queues, and where transactions wait.
 #[derive(Args, Debug)]
 pub(crate) struct Top {
-    /// Show one moment and end; so it is where there is no terminal.
+    /// Print the current status once and exit. This is the default if standard output is not a terminal.
     #[arg(long)]
     once: bool,
     #[command(flatten)]

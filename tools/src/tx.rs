@@ -24,16 +24,16 @@ use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
 
-/// Transactions: make, send, look up.
+/// Create, send and look up transactions.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Tx {
     /// Set a key to a value, in one signed transaction, and wait until it is executed.
     Put(put::Put),
-    /// Send signed transactions of a file; those that were executed before change nothing.
+    /// Send the signed transactions in a file. Transactions that were already executed have no further effect.
     Submit(submit::Submit),
-    /// Make and send one signed transaction for each record of an NDJSON or CSV file.
+    /// Create and send one signed transaction for each record of an NDJSON or CSV file.
     Import(import::Import),
-    /// Tell what became of a transaction: applied, failed, still possible, or never possible.
+    /// Show the status of a transaction: applied, failed, not executed but still possible, or no longer possible.
     Show(show::Show),
 }
 

@@ -28,7 +28,7 @@ use crate::session::{CLIENT_KEY_FILE, READ_TIMEOUT, no_key, read_genesis};
 use crate::value::{read_block_name, with};
 use crate::{passphrase, scar};
 
-/// Check a stopped node, a copy or an export, offline; or the chain of a running node; or compare two of these.
+/// Verify a stopped node, a copy or an export offline, verify a running node's chain, or compare two of these.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
     /// A node's directory, its data directory, a copy of it, or an export; or a running node: its name in the genesis,
@@ -37,47 +37,48 @@ pub(crate) struct Verify {
     copy: String,
     #[command(flatten)]
     check: Check,
-    /// What must have the same chain, as far as both go: tells where they part, and who has signed both ways.
+    /// A second source to compare with, up to the height that both have. Reports where the chains diverge and which
+    /// nodes signed both.
     #[arg(long = "against", value_name = "DIR|FILE|NODE")]
     other: Option<String>,
-    /// Where evidence is written, should a node have lied; anybody who has the genesis can check it.
+    /// Directory to write evidence to if a node has misbehaved. Anyone with the genesis can verify the evidence.
     #[arg(long, value_name = "DIR")]
     evidence: Option<PathBuf>,
     #[command(flatten)]
     identity: Identity,
 }
 
-/// How a copy is verified, whatever kind of copy it is.
+/// Verification options for every kind of copy.
 #[derive(Args, Debug)]
 pub(crate) struct Check {
     #[command(flatten)]
     against: Against,
-    /// How much is looked at: each level finds what the ones before it find, and takes longer.
+    /// How thoroughly to verify. Each level includes the checks of the previous ones and takes longer.
     #[arg(long, value_enum, default_value_t = Depth::Replay)]
     level: Depth,
-    /// Where the replay lies; a verification that was interrupted goes on from there. What is in it is believed, so
-    /// keep it where nobody else can write, and remove it when you need it no more.
+    /// Working directory for the replay; an interrupted verification resumes from it. Its contents are trusted, so make
+    /// sure that other users cannot write to it, and remove it when you no longer need it.
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
-    /// Take a copy that lacks old blocks, because its node has pruned or not yet fetched them. It proves less: what was
-    /// not checked is told.
+    /// Accept a copy that lacks old blocks because its node has pruned them or not yet fetched them. This proves less;
+    /// the report lists what was not checked.
     #[arg(long)]
     partial: bool,
-    /// Fail where transactions stand above the newest certificate: only who proposed them has signed for them yet.
+    /// Fail if there are transactions above the newest certificate; only their block's proposer has signed them so far.
     #[arg(long)]
     certified: bool,
 }
 
-/// What the blocks must agree with, wherever they come from.
+/// The trusted data that the blocks are verified against, whatever their source.
 #[derive(Args, Debug)]
 pub(crate) struct Against {
-    /// The genesis file, from someone you trust.
+    /// The genesis file, from a trusted source.
     #[arg(long, value_name = "FILE")]
     genesis: PathBuf,
-    /// A block that the copy must contain: finds a copy that ends early but whole.
+    /// A block that the copy must contain. Detects a copy that is valid but truncated.
     #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name)]
     expect: Option<(Height, Hash)>,
-    /// End when so many things were found.
+    /// Stop after this many findings.
     #[arg(long, value_name = "N", default_value_t = 100)]
     max_findings: usize,
 }
@@ -137,11 +138,11 @@ impl Verify {
 /// [`Level`], as the command line has it.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Depth {
-    /// Which blocks there are, who was elected, and that a majority signed for them; no transaction is read.
+    /// Check the sequence of blocks, the leader elections and the majority's signatures; read no transactions.
     Headers,
-    /// Every transaction and signature as well; none is executed.
+    /// Also check every transaction and its signature, without executing it.
     Bodies,
-    /// Everything: all transactions are executed again, and results, state, history and indexes compared.
+    /// Also re-execute all transactions and compare results, state, history and indexes.
     Replay,
 }
 

@@ -19,16 +19,16 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Longest wait for one answer; a node answers `Await` within 5 s.
 const CALL: Duration = Duration::from_secs(15);
 
-/// Follow the chain as it is executed.
+/// Stream blocks as they are executed.
 #[derive(Args, Debug)]
 pub(crate) struct Watch {
-    /// Begin with this block; with the next new one where it is left away.
+    /// Start at this block (default: the next new block).
     #[arg(long, value_name = "HEIGHT")]
     from: Option<Height>,
-    /// End after so many blocks.
+    /// Exit after this many blocks.
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// End when there is nothing more to show.
+    /// Exit when there are no more blocks to show, instead of waiting for new ones.
     #[arg(long)]
     once: bool,
     #[command(flatten)]

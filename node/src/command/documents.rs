@@ -13,7 +13,7 @@ const PROGRAM: &str = "quipu-node";
 
 #[derive(Debug, Args)]
 pub(super) struct Completions {
-    /// Which shell
+    /// The shell to generate completions for
     shell: Shell,
 }
 

@@ -16,22 +16,23 @@ use super::say;
 
 #[derive(Args, Debug)]
 pub(super) struct Recover {
-    /// The directory of the node from whose chain the network is to go on; the node must be stopped
+    /// Directory of the node whose chain the network will continue from; the node must be stopped
     #[arg(long)]
     dir: PathBuf,
-    /// Write what the organisations have to sign into this new file; they sign it with `quipu request sign`
+    /// Write the recovery request to this new file, for the organisations to sign with `quipu request sign`
     #[arg(long, value_name = "FILE", conflicts_with = "signed")]
     request: Option<PathBuf>,
-    /// Another node that is still there and gets this one's chain, without a vote at first; once for each
+    /// Another surviving node to keep; it receives this node's chain and starts as a learner (non-voting). Can be
+    /// repeated
     #[arg(long, value_name = "NAME", requires = "request")]
     keep: Vec<String>,
-    /// For how many hours the request can be used
+    /// Number of hours for which the request is valid
     #[arg(long, value_name = "N", default_value_t = 72, requires = "request")]
     hours: u32,
-    /// Go on as the organisations have decided with this file
+    /// Perform the recovery with this request file, signed by the organisations
     #[arg(long, value_name = "FILE")]
     signed: Option<PathBuf>,
-    /// Opens an encrypted key
+    /// Passphrase of the node's key, if the key is encrypted
     #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
     passphrase: Option<String>,
 }

@@ -13,23 +13,23 @@ const MAX_LISTED: usize = 256;
 /// Most connections that may be asked for.
 const MOST_CONNECTIONS: usize = 65_536;
 
-/// The HTTP API and the explorer. Where the section is left away, nobody is served over HTTP.
+/// The HTTP API and the explorer. Both are disabled if this section is omitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
-    /// TCP address to listen on; port 0 takes a free one.
+    /// TCP address to listen on; port 0 selects a free port.
     pub listen: SocketAddr,
-    /// Names by which it is called, like `node1.example.org`, beside `localhost` and the address itself. Whoever calls
-    /// it by another name is refused: so no web page can pass its own server off as this one.
+    /// Host names to accept in addition to `localhost` and the listen address, such as `node1.example.org`. Requests
+    /// for any other host name are rejected, which prevents DNS rebinding attacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
-    /// Other web sites whose pages may call it, like `https://app.example.org`.
+    /// Other origins whose web pages may call the API (CORS), such as `https://app.example.org`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub origins: Vec<String>,
-    /// Most connections at a time; one address alone gets half of them.
+    /// Maximum number of concurrent connections; a single client address may use at most half of them.
     #[serde(default = "default_max_connections")]
     pub max_connections: usize,
-    /// Most requests of one address a second, on average over a few seconds; 0 for no limit.
+    /// Maximum requests per second from one client address, averaged over a few seconds; 0 disables the limit.
     #[serde(default = "default_requests_per_second")]
     pub requests_per_second: u32,
     /// Certificate and key for TLS; none for plain HTTP, which only this machine can reach.
@@ -40,21 +40,21 @@ pub struct Settings {
     pub tokens: Vec<Token>,
 }
 
-/// Where certificate and key are, PEM; in the node's directory where they are not absolute.
+/// TLS certificate and private key, as PEM files. Relative paths are resolved against the node's directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
-    /// The certificate, and those between it and its authority.
+    /// Path of the certificate chain: the server certificate and any intermediate certificates.
     pub certificate: PathBuf,
-    /// Its private key, which nobody else on the machine may read.
+    /// Path of the private key. The file must not be readable by other users.
     pub key: PathBuf,
 }
 
-/// A token that callers show.
+/// An access token that clients present to authenticate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Token {
-    /// Whose it is, for the log.
+    /// Name of the token's holder, used in the log.
     pub name: String,
     /// SHA-256 of the token, 64 hex digits.
     #[serde(with = "hex::serde")]

@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::http::settings::{Settings, Tls, Token};
 
-/// What operators ask a node over HTTP: whether it is alive and ready, its metrics, its log filter. Nothing of it is
-/// secret, and all can be read without a token; the filter can be changed by programs on the node's own machine, and by
-/// whoever shows a token.
+/// The HTTP endpoints for operators: liveness, readiness, metrics and the log filter. They expose nothing secret and
+/// can be read without a token. Changing the log filter requires a token, unless the request comes from the node's own
+/// machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Operations {
-    /// TCP address to listen on, such as `127.0.0.1:7500`; without one nobody can ask.
+    /// TCP address to listen on, such as `127.0.0.1:7500`. The endpoints are disabled if this is omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
     /// Certificate and key for TLS; none for plain HTTP.

@@ -25,10 +25,10 @@ use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, Session, unexpected};
 /// How long a node may take to say where it stands, when one is chosen.
 const CHOICE_WAIT: Duration = Duration::from_secs(2);
 
-/// Ask a running node for a backup.
+/// Request a backup from a running node.
 #[derive(Args, Debug)]
 pub(crate) struct Create {
-    /// The node's name (default: one of the administrator's organisation that does not lead, if there is one).
+    /// The node to back up (default: a node of the administrator's organisation, if possible not the leader).
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// The key file of the administrator of the organisation that runs the node (default for a development network: its

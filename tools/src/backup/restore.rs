@@ -14,26 +14,26 @@ use crate::failure::{Exit, Failure};
 use crate::output::Output;
 use crate::progress::Progress;
 
-/// Make the directory of a new node from a backup.
+/// Create a new node directory from a backup.
 #[derive(Args, Debug)]
 pub(crate) struct Restore {
-    /// The folder of the backup.
+    /// The backup directory.
     backup: PathBuf,
-    /// The directory to make.
+    /// The node directory to create.
     dir: PathBuf,
-    /// The network's genesis file, from someone you trust.
+    /// The network's genesis file, from a trusted source.
     #[arg(long, value_name = "FILE")]
     genesis: PathBuf,
-    /// Under which the other nodes will reach it (UDP).
+    /// Address at which other nodes will reach the new node (UDP).
     #[arg(long, value_name = "HOST:PORT")]
     address: String,
-    /// Where it listens (default: the port of --address on every interface).
+    /// Address to listen on (default: the port of --address on every interface).
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<SocketAddr>,
-    /// Its name (default: that of the node which made the backup, for it takes that one's place).
+    /// Name of the new node (default: the name of the backed-up node, which it replaces).
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Encrypt its key with this passphrase.
+    /// Encrypt the new node's key with this passphrase.
     #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
     passphrase: Option<String>,
 }

@@ -15,11 +15,11 @@ const SCATTER: u64 = 0x9E37_79B9_7F4A_7C15;
 /// How keys are chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Keys {
-    /// Each its own: the state grows with every transaction.
+    /// A new key for each transaction, so the state keeps growing.
     Fresh,
-    /// Each of --key-count equally often.
+    /// Each of --key-count keys is equally likely.
     Uniform,
-    /// The one of rank n as often as 1 / n^EXPONENT says: a few keys take most of it.
+    /// The key of rank n is chosen with probability proportional to 1 / n^EXPONENT, so a few keys get most of the load.
     Zipf,
 }
 

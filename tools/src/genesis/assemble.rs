@@ -17,35 +17,36 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::value::{read_duration, read_namespace};
 
-/// Assemble the files of all organisations into a genesis, which each then signs.
+/// Assemble the files of all organisations into a genesis, which each organisation then signs.
 #[derive(Args, Debug)]
 pub(crate) struct New {
-    /// What the network is called.
+    /// The network's name.
     #[arg(long)]
     name: String,
-    /// The file of each organisation.
+    /// The public file of each organisation.
     #[arg(required = true, value_name = "FILE")]
     organisations: Vec<PathBuf>,
     /// A namespace and who may write in it: NAME=GRANT,GRANT, where a grant is everyone, role:NAME, organisation:NAME
     /// or member:NAME.
     #[arg(long = "namespace", value_name = "NAME=GRANTS", default_value = "default=everyone")]
     namespaces: Vec<String>,
-    /// Longest time between a block and the expiry of a transaction in it (default 10min).
+    /// Maximum time between a block's timestamp and the expiry of a transaction in it (default 10min).
     #[arg(long, value_name = "TIME", value_parser = read_duration)]
     max_lifetime: Option<Duration>,
     /// How many organisations must sign a later change (default: more than half).
     #[arg(long, value_name = "N")]
     approvals: Option<u32>,
-    /// Voters sign no commit certificates; such a network can never change its membership.
+    /// Disable commit certificates: voters sign none, and the network can never change its membership.
     #[arg(long)]
     without_certificates: bool,
-    /// Nobody can prove a single value of the state to outsiders; writing costs less, and this can never change.
+    /// Disable state proofs: writes cost less, but individual values cannot be proven to third parties. This cannot be
+    /// changed later.
     #[arg(long)]
     without_state_proofs: bool,
-    /// The time of block 0 in RFC 3339; now where it is left away.
+    /// Timestamp of block 0, in RFC 3339 format (default: now).
     #[arg(long, value_name = "TIME")]
     time: Option<Timestamp>,
-    /// The new file.
+    /// The file to create.
     #[arg(long, value_name = "FILE", default_value = "genesis.toml")]
     out: PathBuf,
 }

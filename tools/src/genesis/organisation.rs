@@ -13,25 +13,25 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::passphrase::public_key;
 
-/// Write the public file that an organisation hands over: its administrator, members and nodes.
+/// Write an organisation's public file for the genesis: its administrator, members and nodes.
 #[derive(Args, Debug)]
 pub(crate) struct Organisation {
-    /// Its name, unique in the network.
+    /// The organisation's name, unique in the network.
     name: String,
-    /// The administrator's key: a key file, or its public half in hex.
+    /// The administrator's key: a key file, or the public key in hex.
     #[arg(long, value_name = "FILE|HEX")]
     administrator: String,
-    /// Someone who may send transactions, with roles if any: NAME=KEY or NAME=KEY:ROLE,ROLE, where KEY is a key file
-    /// or hex.
+    /// A member who may send transactions, with optional roles: NAME=KEY or NAME=KEY:ROLE,ROLE, where KEY is a key file
+    /// or a public key in hex.
     #[arg(long = "member", value_name = "NAME=KEY[:ROLES]")]
     members: Vec<String>,
-    /// The public file of a node that votes, as `quipu-node init` writes it.
+    /// The public file of a voting node, as written by `quipu-node init`.
     #[arg(long = "node", value_name = "FILE")]
     nodes: Vec<PathBuf>,
-    /// The public file of a node that only follows.
+    /// The public file of a learner, a node that replicates the chain but does not vote.
     #[arg(long = "learner", value_name = "FILE")]
     learners: Vec<PathBuf>,
-    /// The new file.
+    /// The file to create.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
 }

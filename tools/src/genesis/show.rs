@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::value::{time_text, with};
 
-/// Show who takes part under which rules.
+/// Show the participants and rules of a genesis.
 #[derive(Args, Debug)]
 pub(crate) struct Show {
     /// The genesis file.

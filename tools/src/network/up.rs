@@ -28,15 +28,15 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Most nodes of a development network.
 const MAX_NODES: i64 = 16;
 
-/// Make a network in a directory, or start the one that is there, and wait until it has a leader.
+/// Create a network in a directory, or start the existing one, and wait until it has a leader.
 #[derive(Args, Debug)]
 pub(crate) struct Up {
     #[command(flatten)]
     dir: Dir,
-    /// How many nodes a new network has (default 3).
+    /// Number of nodes in a new network (default 3).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MAX_NODES))]
     nodes: Option<u32>,
-    /// Leave the nodes running; otherwise they stop with this program, at Ctrl-C.
+    /// Leave the nodes running in the background; otherwise they stop when you end this command with Ctrl-C.
     #[arg(long)]
     detach: bool,
 }

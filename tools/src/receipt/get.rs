@@ -20,18 +20,18 @@ use crate::output::Output;
 use crate::session::{READ_TIMEOUT, Session, unexpected};
 use crate::value::{read_block_name, with};
 
-/// Get the receipt of a transaction, and write it into a file.
+/// Fetch the receipt of a transaction and write it to a file.
 #[derive(Args, Debug)]
 pub(crate) struct Get {
     /// The transaction's id.
     id: Hash,
-    /// Where to write it (default: ID.receipt in this folder).
+    /// The output file (default: ID.receipt in the current directory).
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Prove it by the newest certificate, not by the first that can: for readers who verify with --max-age.
+    /// Use the newest certificate instead of the first that covers the transaction; for verifiers that use --max-age.
     #[arg(long)]
     newest: bool,
-    /// For readers who trust this block: the way to the voters begins there, and they must name it, too.
+    /// Prove the voter set starting from this trusted block. Verifiers must pass the same block with --trust.
     #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name)]
     trust: Option<(Height, Hash)>,
     #[command(flatten)]

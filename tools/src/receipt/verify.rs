@@ -15,15 +15,15 @@ use crate::failure::{Exit, Failure};
 use crate::offline::Offline;
 use crate::output::Output;
 
-/// Check a receipt with nothing but the genesis, and tell what it proves and by whom.
+/// Verify a receipt using only the genesis, and show what it proves and who signed it.
 ///
-/// The receipt of a transaction that failed is true as well: scripts that need the effect say --applied.
+/// A failed transaction also has a valid receipt. To require that the transaction took effect, pass --applied.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
-    /// Demand that the transaction took effect. Exit 3 where it failed.
+    /// Require that the transaction took effect. Exits with 3 if it failed.
     #[arg(long)]
     applied: bool,
-    /// Demand that it is this transaction. Exit 3 where it is another one.
+    /// Require that the receipt is for this transaction. Exits with 3 if it is for another one.
     #[arg(long, value_name = "ID")]
     id: Option<Hash>,
     #[command(flatten)]

@@ -28,30 +28,30 @@ use crate::value::{read_duration, read_namespace};
 /// Bytes of a signed transaction beside its body.
 const SIGNATURE: usize = 64;
 
-/// Make and send one signed transaction for each record of an NDJSON or CSV file.
+/// Create and send one signed transaction for each record of an NDJSON or CSV file.
 #[derive(Args, Debug)]
 pub(crate) struct Import {
-    /// The file.
+    /// The NDJSON or CSV file to import.
     file: PathBuf,
-    /// The field whose value is the key.
+    /// The field to use as the key.
     #[arg(long = "key", value_name = "FIELD")]
     field: String,
-    /// The field that is the value; the record itself is where this is left away.
+    /// The field to use as the value (default: the whole record).
     #[arg(long = "value", value_name = "FIELD")]
     value: Option<String>,
-    /// How the file holds its records; by its name where it is left away (.csv, else NDJSON).
+    /// The file's format (default: CSV if its name ends in .csv, otherwise NDJSON).
     #[arg(long, value_enum)]
     format: Option<Format>,
-    /// Where to write.
+    /// The namespace to write to.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
-    /// Keep the signed transactions in this file; each is on the disk before it is sent. `tx submit` sends them again.
+    /// Save the signed transactions to this file; each is on disk before it is sent. `tx submit` can resend them.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
-    /// Go on where an import with the same --save broke off.
+    /// Resume an interrupted import that used the same --save file.
     #[arg(long, requires = "save")]
     resume: bool,
-    /// Never execute a transaction later than this after it was signed (default: half of what the network allows).
+    /// Each transaction expires this long after it is signed (default: half of the network's maximum lifetime).
     #[arg(long, value_name = "TIME", value_parser = read_duration)]
     expires_in: Option<Duration>,
     #[command(flatten)]

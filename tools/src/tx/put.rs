@@ -22,39 +22,40 @@ use crate::value::{read_bytes, read_duration, read_namespace, read_version};
 /// Set a key to a value, in one signed transaction, and wait until it is executed.
 #[derive(Args, Debug)]
 pub(crate) struct Put {
-    /// Which key.
+    /// The key to set.
     key: String,
-    /// Its new value.
+    /// The new value.
     #[arg(required_unless_present = "value_file", conflicts_with = "value_file")]
     value: Option<String>,
     /// Take the value from a file; `-` is standard input.
     #[arg(long, value_name = "FILE")]
     value_file: Option<PathBuf>,
-    /// Where.
+    /// The namespace to write to.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
     /// Key and value are given in hex.
     #[arg(long)]
     hex: bool,
-    /// A note for the sender's own use, in the chain for good; at most 1024 bytes.
+    /// A note for the sender's own use, stored permanently in the chain; at most 1024 bytes.
     #[arg(long, default_value = "", hide_default_value = true)]
     memo: String,
-    /// Only if the key has no value.
+    /// Write only if the key has no value.
     #[arg(long, group = "condition")]
     if_absent: bool,
-    /// Only if the key has a value.
+    /// Write only if the key has a value.
     #[arg(long, group = "condition")]
     if_present: bool,
-    /// Only if the key's value was written by this version.
+    /// Write only if the key's current value has this version.
     #[arg(long, group = "condition", value_name = "HEIGHT.POSITION", value_parser = read_version)]
     if_version: Option<Version>,
-    /// Only if the key has this value.
+    /// Write only if the key has this value.
     #[arg(long, group = "condition", value_name = "VALUE")]
     if_value: Option<String>,
-    /// Never execute it later than this from now (default: half of what the network allows).
+    /// The transaction expires this long from now (default: half of the network's maximum lifetime).
     #[arg(long, value_name = "TIME", value_parser = read_duration)]
     expires_in: Option<Duration>,
-    /// Keep the signed transaction in this new file before it is sent: `tx show FILE` and `tx submit FILE` take it.
+    /// Save the signed transaction to this new file before sending it, for use with `tx show FILE` and
+    /// `tx submit FILE`.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     #[command(flatten)]

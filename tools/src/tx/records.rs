@@ -17,12 +17,12 @@ use serde_json::Value;
 
 use crate::failure::Failure;
 
-/// How a file holds its records.
+/// Format of a file of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
-    /// One JSON object a line.
+    /// One JSON object per line.
     Ndjson,
-    /// Comma-separated, the first line has the names.
+    /// Comma-separated values, with the field names in the first line.
     Csv,
 }
 

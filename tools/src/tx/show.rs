@@ -19,13 +19,14 @@ use crate::output::Output;
 use crate::session::{READ_TIMEOUT, Session, unexpected};
 use crate::value::time_text;
 
-/// Tell what became of a transaction: applied, failed, still possible, or never possible. Exit 4 for the last two.
+/// Show the status of a transaction: applied, failed, not executed but still possible, or no longer possible. Exits
+/// with 4 in the last two cases.
 #[derive(Args, Debug)]
 pub(crate) struct Show {
     /// The transaction's id, or a file with the signed transaction (`--save`).
     #[arg(value_name = "ID|FILE")]
     transaction: String,
-    /// With an id: its expiry, ms since 1970, as a failed command told it.
+    /// With an id: the transaction's expiry in milliseconds since 1970, as reported by the command that failed.
     #[arg(long, value_name = "MS")]
     expires_at: Option<TimeMs>,
     #[command(flatten)]

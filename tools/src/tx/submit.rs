@@ -20,10 +20,10 @@ use crate::progress::Progress;
 use crate::session::{BULK_TIMEOUT, READ_TIMEOUT, Session, unexpected};
 use crate::value::with;
 
-/// Send signed transactions of a file; those that were executed before change nothing.
+/// Send the signed transactions in a file. Transactions that were already executed have no further effect.
 #[derive(Args, Debug)]
 pub(crate) struct Submit {
-    /// A file that `tx import --save` or `tx put --save` wrote.
+    /// A file written by `tx import --save` or `tx put --save`.
     file: PathBuf,
     #[command(flatten)]
     wait: Wait,

@@ -19,19 +19,20 @@ use crate::value::with;
 /// What to wait for.
 #[derive(Args, Clone, Copy, Debug)]
 pub(super) struct Wait {
-    /// End when it is committed and executed, or when a majority has also signed that: then a copy of the ledger proves
-    /// it. Exit code 5 where it is committed and no such certificate comes within --timeout (default: 10s).
+    /// Wait until the transaction is committed and executed, or until a majority has also certified it, so that a copy
+    /// of the ledger proves it. Exits with 5 if it is committed but no certificate arrives within --timeout (default:
+    /// 10s).
     #[arg(long = "wait", value_enum, value_name = "LEVEL", default_value_t)]
     level: Level,
 }
 
-/// How sure.
+/// Confirmation level of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Level {
-    /// On the disks of a majority, and executed.
+    /// Stored on disk by a majority, and executed.
     #[default]
     Committed,
-    /// Under a certificate with the signatures of a majority.
+    /// Covered by a certificate signed by a majority.
     Certified,
 }
 

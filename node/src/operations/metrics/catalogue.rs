@@ -13,13 +13,13 @@ use crate::stages::StageRead;
 pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_build_info",
-        "Always 1; says which version of the program runs.",
+        "Always 1; the label gives the program's version.",
         |_| vec![by([env!("CARGO_PKG_VERSION")], Value::Whole(1))],
     )
     .labelled(&["version"]),
     gauge(
         "quipu_node_info",
-        "Always 1; says which node of which network this is.",
+        "Always 1; the labels identify the node and its network.",
         |reading| {
             let nodes = reading.node.iter().map(|node| &node.status);
             let labels = nodes.map(|status| [status.name.clone(), status.slot.to_string(), status.network.to_string()]);
@@ -29,7 +29,7 @@ pub const CATALOGUE: &[Metric] = &[
     .labelled(&["node", "slot", "network"]),
     gauge(
         "quipu_ready",
-        "1 where the node is ready, as /readyz says; 0 with the part that fails.",
+        "1 if the node is ready, as reported by /readyz; otherwise 0, and the label names the failing check.",
         |reading| {
             let ready = flag(reading.failing.is_none());
             vec![by([reading.failing.unwrap_or_default()], ready)]
@@ -38,32 +38,32 @@ pub const CATALOGUE: &[Metric] = &[
     .labelled(&["failing"]),
     gauge(
         "quipu_tip_height",
-        "Last block that the node has, committed or not.",
+        "Height of the node's last block, committed or not.",
         |reading| status(reading, |status| Value::Whole(status.tip.height.get())),
     ),
     gauge(
         "quipu_committed_height",
-        "Last block that the node knows to be committed.",
+        "Height of the last block that the node knows to be committed.",
         |reading| status(reading, |status| Value::Whole(status.commit.get())),
     ),
     gauge(
         "quipu_executed_height",
-        "Last block that the node has executed.",
+        "Height of the last block that the node has executed.",
         |reading| status(reading, |status| Value::Whole(status.executed.height.get())),
     ),
     gauge(
         "quipu_certified_height",
-        "Last block of which the node has a certificate.",
+        "Height of the last block for which the node has a certificate.",
         |reading| status(reading, |status| Value::Whole(status.certified.get())),
     ),
     gauge(
         "quipu_executed_time_seconds",
-        "Time of the last executed block, in seconds since 1970; it stands still while nobody writes.",
+        "Timestamp of the last executed block, in seconds since 1970; it does not advance without writes.",
         |reading| node(reading, |node| thousandths(node.executed_time)),
     ),
     counter(
         "quipu_transactions_total",
-        "Transactions that the node has executed: applied, or failed without effect.",
+        "Transactions executed by the node, by result: applied, or failed without effect.",
         |reading| {
             let (applied, failed) = reading.node.as_ref().map_or((0, 0), |node| node.results);
             let all = [("applied", applied), ("failed", failed)];
@@ -73,23 +73,23 @@ pub const CATALOGUE: &[Metric] = &[
     .labelled(&["result"]),
     gauge(
         "quipu_term",
-        "Term of the ordering engine; it grows with every election.",
+        "Current consensus term; it increases with every election.",
         |reading| status(reading, |status| Value::Whole(status.term.get())),
     ),
-    gauge("quipu_is_leader", "1 where this node leads.", |reading| {
+    gauge("quipu_is_leader", "1 if this node is the leader.", |reading| {
         status(reading, |status| flag(status.leader == Some(status.slot)))
     }),
-    gauge("quipu_has_leader", "1 where this node knows who leads.", |reading| {
+    gauge("quipu_has_leader", "1 if this node knows the leader.", |reading| {
         status(reading, |status| flag(status.leader.is_some()))
     }),
     counter(
         "quipu_leader_changes_total",
-        "How often the node has followed another leader than before, or none.",
+        "Leader changes seen by this node, including changes to having no leader.",
         |reading| node(reading, |node| Value::Whole(node.leader_changes)),
     ),
     gauge(
         "quipu_queue_transactions",
-        "Transactions that wait: door (for admission), replica (for a block, or for their result).",
+        "Waiting transactions, by queue: door (awaiting admission), replica (awaiting a block or their result).",
         |reading| {
             let queues = reading.node.iter().flat_map(|node| {
                 let replica = by(["replica"], Value::Whole(node.status.waiting));
@@ -101,49 +101,49 @@ pub const CATALOGUE: &[Metric] = &[
     .labelled(&["queue"]),
     gauge(
         "quipu_queue_bytes",
-        "Bytes of the transactions that wait for admission.",
+        "Total size of the transactions awaiting admission, in bytes.",
         |reading| node(reading, |node| whole(node.door.bytes)),
     ),
     histogram(
         "quipu_stage_wait_seconds",
-        "How long transactions wait before a stage of their way through the node.",
+        "Time that transactions wait before each pipeline stage.",
         |reading| stages(reading, |stage| Value::Times(stage.queue.clone())),
     )
     .labelled(&["stage"]),
     histogram(
         "quipu_stage_seconds",
-        "How long a stage takes, counted once for each transaction in it; log: a synced write.",
+        "Processing time of each pipeline stage, observed once per transaction; for stage log, a synced write.",
         |reading| stages(reading, |stage| Value::Times(stage.service.clone())),
     )
     .labelled(&["stage"]),
     counter(
         "quipu_stage_batches_total",
-        "How often a stage has worked; log: synced writes.",
+        "Batches processed by each pipeline stage; for stage log, synced writes.",
         |reading| stages(reading, |stage| Value::Whole(stage.batches)),
     )
     .labelled(&["stage"]),
     counter(
         "quipu_stage_busy_seconds_total",
-        "How long a stage has worked in all.",
+        "Total time that each pipeline stage has spent processing.",
         |reading| stages(reading, |stage| Value::Real(seconds(stage.busy_nanos))),
     )
     .labelled(&["stage"]),
     counter(
         "quipu_signatures_total",
-        "Signatures of transactions that the node has verified.",
+        "Transaction signatures verified by the node.",
         |reading| node(reading, |node| Value::Whole(node.signatures.0)),
     ),
     counter(
         "quipu_signature_seconds_total",
-        "How long that took in all.",
+        "Total time spent verifying transaction signatures.",
         |reading| node(reading, |node| Value::Real(node.signatures.1.as_secs_f64())),
     ),
-    gauge("quipu_client_connections", "QUIC connections of clients.", |reading| {
+    gauge("quipu_client_connections", "Open client QUIC connections.", |reading| {
         node(reading, |node| whole(node.clients))
     }),
     gauge(
         "quipu_peer_connected",
-        "1 where there is a session with that node.",
+        "1 if this node has a session with the peer.",
         |reading| {
             let peers = reading.node.iter().flat_map(|node| &node.peers);
             peers
@@ -154,43 +154,43 @@ pub const CATALOGUE: &[Metric] = &[
     .labelled(&["peer"]),
     gauge(
         "quipu_peer_round_trip_seconds",
-        "How long a packet to that node and its acknowledgement take.",
+        "Round-trip time to the peer.",
         |reading| peers(reading, |session| Value::Real(session.round_trip.as_secs_f64())),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_sent_packets_total",
-        "QUIC packets to that node since the session began.",
+        "QUIC packets sent to the peer in the current session.",
         |reading| peers(reading, |session| Value::Whole(session.sent_packets)),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_lost_packets_total",
-        "Those of them that were lost.",
+        "QUIC packets sent to the peer and lost in the current session.",
         |reading| peers(reading, |session| Value::Whole(session.lost_packets)),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_sent_bytes_total",
-        "Bytes to that node since the session began.",
+        "Bytes sent to the peer in the current session.",
         |reading| peers(reading, |session| Value::Whole(session.sent_bytes)),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_received_bytes_total",
-        "Bytes from that node since the session began.",
+        "Bytes received from the peer in the current session.",
         |reading| peers(reading, |session| Value::Whole(session.received_bytes)),
     )
     .labelled(&["peer"]),
     gauge(
         "quipu_peer_queue_bytes",
-        "Bytes that wait to be sent to that node.",
+        "Bytes queued for sending to the peer.",
         |reading| peers(reading, |session| Value::Whole(session.waiting_bytes)),
     )
     .labelled(&["peer"]),
     gauge(
         "quipu_store_bytes",
-        "What the store holds: tables and blobs on the disk, buffers and cache in memory.",
+        "Size of the store, by component: tables and blobs on disk, buffers and cache in memory.",
         |reading| {
             let sizes = reading.node.iter().filter_map(|node| node.store).flat_map(|load| {
                 let disk = [("tables", load.tables), ("blobs", load.blobs)];
@@ -203,62 +203,62 @@ pub const CATALOGUE: &[Metric] = &[
     .labelled(&["in"]),
     gauge(
         "quipu_store_unmerged_bytes",
-        "Bytes that RocksDB has yet to merge; where they grow on, it slows writes down.",
+        "Bytes pending RocksDB compaction; if this keeps growing, RocksDB slows down writes.",
         |reading| store(reading, |load| Value::Whole(load.unmerged)),
     ),
     gauge(
         "quipu_store_stalled",
-        "1 where RocksDB stops writes or slows them down to merge first.",
+        "1 if RocksDB is stopping or slowing down writes until compaction catches up.",
         |reading| store(reading, |load| flag(load.stopped || load.slowed_to > 0)),
     ),
     gauge(
         "quipu_store_errors",
-        "Errors of RocksDB in the background since the start.",
+        "RocksDB background errors since the node started.",
         |reading| store(reading, |load| Value::Whole(load.errors)),
     ),
     gauge(
         "quipu_disk_free_bytes",
-        "Bytes that are free on the store's disk.",
+        "Free space on the store's disk, in bytes.",
         |reading| status(reading, |status| Value::Whole(status.disk.free)),
     ),
     gauge(
         "quipu_disk_floor_bytes",
-        "With fewer free bytes than these the node takes no blocks and does not lead.",
+        "Minimum free disk space, in bytes; below it, the node accepts no blocks and does not act as leader.",
         |reading| status(reading, |status| Value::Whole(status.disk.floor)),
     ),
     counter(
         "quipu_blocks_damaged_total",
-        "Stored blocks that were found damaged.",
+        "Stored blocks found to be corrupt.",
         |reading| status(reading, |status| Value::Whole(status.disk.damaged)),
     ),
     counter(
         "quipu_blocks_repaired_total",
-        "Damaged blocks that were written back.",
+        "Corrupt blocks that were repaired.",
         |reading| status(reading, |status| Value::Whole(status.disk.repaired)),
     ),
     counter(
         "quipu_blocks_scrubbed_total",
-        "Stored blocks that were read in search of damage.",
+        "Stored blocks read by the scrubber to detect corruption.",
         |reading| status(reading, |status| Value::Whole(status.disk.scrubbed)),
     ),
     gauge(
         "quipu_clock_ahead_seconds",
-        "How far the clock is ahead of the median of the voters' clocks; negative where it is behind.",
+        "Offset of this node's clock from the median of the voters' clocks; positive if ahead, negative if behind.",
         |reading| status(reading, |status| ahead(status.clock.ahead_ms)),
     ),
     gauge(
         "quipu_clock_wrong",
-        "1 where that is too far: the node does not stand for election.",
+        "1 if the clock offset is too large; the node then does not start elections.",
         |reading| status(reading, |status| flag(status.clock.wrong)),
     ),
     gauge(
         "quipu_accused_nodes",
-        "Lies of which this node has evidence that convinces others.",
+        "Cases of node misbehaviour for which this node holds evidence that others can verify.",
         |reading| status(reading, |status| whole(status.accused.len())),
     ),
     gauge(
         "quipu_arrival_left",
-        "How much of the past the node has yet to fetch, in units of the step; absent where it has everything.",
+        "History that the node has yet to fetch, in units of the current sync step; absent if nothing is missing.",
         |reading| {
             let arriving = reading.node.iter().filter_map(|node| node.status.arriving);
             let left = arriving.map(|arriving| (arriving.step.name(), arriving.total.saturating_sub(arriving.done)));
@@ -268,7 +268,7 @@ pub const CATALOGUE: &[Metric] = &[
     .labelled(&["step"]),
     counter(
         "quipu_process_cpu_seconds_total",
-        "Processor time of the process: in the program, and in the system for it.",
+        "CPU time of the process: in user mode (program) and in kernel mode (system).",
         |reading| {
             let times = [("program", reading.usage.user_ms), ("system", reading.usage.system_ms)];
             times.map(|(place, ms)| by([place], thousandths(ms))).into()
@@ -277,7 +277,7 @@ pub const CATALOGUE: &[Metric] = &[
     .labelled(&["in"]),
     gauge(
         "quipu_process_resident_bytes",
-        "Memory that the process holds.",
+        "Resident memory of the process, in bytes.",
         |reading| vec![alone(Value::Whole(reading.usage.resident))],
     ),
     counter(
@@ -290,9 +290,11 @@ pub const CATALOGUE: &[Metric] = &[
         "Files and sockets that the process has open.",
         |reading| vec![alone(Value::Whole(reading.files.0))],
     ),
-    gauge("quipu_process_max_files", "How many it may have open.", |reading| {
-        vec![alone(Value::Whole(reading.files.1))]
-    }),
+    gauge(
+        "quipu_process_max_files",
+        "Limit on open file descriptors.",
+        |reading| vec![alone(Value::Whole(reading.files.1))],
+    ),
 ];
 
 type Read = fn(&Reading) -> Vec<Sample>;
