@@ -63,7 +63,7 @@ fn wanted() -> Wanted {
     wanted
 }
 
-/// Writes the seed and the invariant that were found into the table of the mutant, and the seed into that of the bugs.
+/// Writes the seed and the invariant that were found into the table of the mutant.
 fn record(mutant: &Mutant, seed: u64, invariant: &str) {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/planted");
     let place = format!("    {}, {:?}", mutant.name, mutant.network);
@@ -76,12 +76,6 @@ fn record(mutant: &Mutant, seed: u64, invariant: &str) {
             fs::write(path, table.replace(&recorded, &found)).expect("a table can be written");
         }
     }
-    let bugs = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/found.md");
-    let table = fs::read_to_string(bugs).expect("the bugs that were found are there");
-    let row = format!("`{}` | ", mutant.name);
-    let (recorded, found) = (mutant.killed_in(), format!("{:?} {seed}", mutant.network));
-    let table = table.replace(&format!("{row}{recorded} |"), &format!("{row}{found} |"));
-    fs::write(bugs, table).expect("a table can be written");
 }
 
 /// The first seed that kills a mutant, and what breaks there.

@@ -2,7 +2,7 @@
 //!
 //! `QUIPU_UPDATE=1` rewrites what followed each command; `expect` lines hold whatever is rewritten.
 //! `scenarios/INDEX.md` says where each scenario is shown, those that take clients, stores or connections in other
-//! crates; `found.md` says the same of each bug that was found on the way.
+//! crates.
 
 use crate::script;
 
@@ -57,8 +57,8 @@ fn ids() -> BTreeSet<String> {
     numbered.chain(last).collect()
 }
 
-/// The scenarios, tests and planted bugs that a table names in backquotes, each of which must be there.
-fn named(line: &str, planted: &str, wrong: &mut Vec<String>) -> Vec<String> {
+/// The scenarios and tests that a table names in backquotes, each of which must be there.
+fn named(line: &str, wrong: &mut Vec<String>) -> Vec<String> {
     let names: Vec<String> = line.split('`').skip(1).step_by(2).map(str::to_owned).collect();
     for name in &names {
         let there = match name.split_once(".rs: ") {
@@ -68,7 +68,7 @@ fn named(line: &str, planted: &str, wrong: &mut Vec<String>) -> Vec<String> {
                     .join(format!("{file}.rs"));
                 fs::read_to_string(path).is_ok_and(|text| text.contains(&format!("fn {test}(")))
             }
-            None => script::files().contains_key(name) || planted.contains(&format!("    {name}, ")),
+            None => script::files().contains_key(name),
         };
         if !there {
             wrong.push(format!("there is no {name}"));
@@ -78,12 +78,8 @@ fn named(line: &str, planted: &str, wrong: &mut Vec<String>) -> Vec<String> {
 }
 
 #[test]
-fn the_tables_name_every_scenario_and_nothing_that_is_not_there() {
+fn the_index_names_every_scenario_and_nothing_that_is_not_there() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
-    let planted: String = fs::read_dir(folder.join("planted"))
-        .unwrap()
-        .map(|file| fs::read_to_string(file.unwrap().path()).unwrap())
-        .collect();
     let mut wrong = Vec::new();
     let (mut missing, mut texts) = (ids(), script::files());
     for line in fs::read_to_string(folder.join("scenarios/INDEX.md")).unwrap().lines() {
@@ -91,7 +87,7 @@ fn the_tables_name_every_scenario_and_nothing_that_is_not_there() {
         let (Some(id), Some(shown)) = (cells.next(), cells.next()) else {
             continue;
         };
-        let names = named(shown, &planted, &mut wrong);
+        let names = named(shown, &mut wrong);
         if missing.remove(id) && names.is_empty() {
             wrong.push(format!("{id} is shown by nothing"));
         }
@@ -99,9 +95,5 @@ fn the_tables_name_every_scenario_and_nothing_that_is_not_there() {
     }
     wrong.extend(missing.iter().map(|id| format!("{id} has no row")));
     wrong.extend(texts.keys().map(|name| format!("{name} is in no row")));
-    let found = fs::read_to_string(folder.join("found.md")).unwrap();
-    for line in found.lines().filter(|line| line.starts_with('|')) {
-        named(line, &planted, &mut wrong);
-    }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }

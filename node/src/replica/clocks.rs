@@ -80,6 +80,8 @@ mod tests {
         assert!(!clocks.status().wrong);
     }
 
+    /// Regression: a node whose clock was 16 s ahead was elected before it had compared clocks. Its blocks were
+    /// rejected, and then accepted in its next term.
     #[test]
     fn who_has_not_heard_a_majority_does_not_stand_for_election() {
         let mut clocks = Clocks::default();

@@ -309,6 +309,7 @@ pub(crate) fn vote_entries(signature: &VoteSignature) -> Option<Vec<SignatureEnt
 mod tests {
     use super::*;
 
+    /// Regression: a late query about a past time hid all later ones on an idle network.
     #[test]
     fn a_late_question_about_a_past_time_does_not_hide_a_later_one() {
         let mut leading = Leading::new(Height::ZERO);

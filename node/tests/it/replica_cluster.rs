@@ -131,6 +131,8 @@ fn what_a_killed_leader_acknowledged_is_on_the_others_and_waiting_clients_are_se
     assert_eq!(cluster.value(leader, "waiting").unwrap(), b"2");
 }
 
+/// Regression: a stopping leader requested a leadership transfer only once. If the message was lost, it stopped as the
+/// leader.
 #[test]
 fn a_stopping_leader_whose_order_is_lost_hands_over_to_another() {
     let mut cluster = Cluster::start(3);
@@ -211,6 +213,7 @@ fn the_next_leader_brings_it_up(mut cluster: Cluster, leader: usize, slow: usize
     cluster.assert_converged();
 }
 
+/// Regression: a follower kept holding a leader's blocks after an earlier one was lost, and waited forever.
 #[test]
 fn a_follower_that_lost_what_it_held_for_execution_is_brought_up_by_the_next_leader() {
     let (cluster, leader, slow, other) = with_a_follower_that_does_not_execute();
@@ -222,6 +225,8 @@ fn a_follower_that_lost_what_it_held_for_execution_is_brought_up_by_the_next_lea
 /// A leader is deposed, cuts what was never final, and leads again: that a follower still holds blocks of its first
 /// term back says nothing of its chain now. Taken for a part of it, the block before them would be committed here
 /// alone.
+///
+/// Regression: a block that was never final could be committed on that follower alone.
 #[test]
 fn what_is_held_of_a_leader_says_nothing_of_its_chain_in_a_later_term() {
     let (mut cluster, leader, slow, _) = with_a_follower_that_does_not_execute();
@@ -250,6 +255,8 @@ fn a_follower_that_looked_at_more_blocks_than_it_remembers_still_knows_where_its
 
 /// What follows can be judged only on a block that is known. The end of its own chain is always known, but that is a
 /// fork here.
+///
+/// Regression: a node stopped catching up after it had evicted the block at which the leader's chain meets its own.
 #[test]
 fn a_node_that_looked_at_more_blocks_than_it_remembers_is_brought_up_from_where_the_leader_meets_its_chain() {
     let mut cluster = Cluster::start(3);
@@ -272,6 +279,7 @@ fn a_node_that_looked_at_more_blocks_than_it_remembers_is_brought_up_from_where_
     cluster.assert_converged();
 }
 
+/// Regression: a vote that arrived after a restart, for a block that was no longer known, was treated as forged.
 #[test]
 fn a_late_vote_for_a_block_that_is_not_known_here_neither_counts_nor_speaks_against_its_voter() {
     let founding = Founding::new(3);
@@ -299,6 +307,8 @@ fn a_late_vote_for_a_block_that_is_not_known_here_neither_counts_nor_speaks_agai
     vote(genesis.id()).expect_err("it is signed by nobody");
 }
 
+/// Regression: when the leader resent one message at a time, a follower with a small cache skipped the same first block
+/// endlessly.
 #[test]
 fn of_blocks_whose_beginning_is_forgotten_the_last_one_that_is_remembered_is_shown() {
     let founding = Founding::new(3);
@@ -338,6 +348,7 @@ fn of_blocks_whose_beginning_is_forgotten_the_last_one_that_is_remembered_is_sho
     }
 }
 
+/// Regression: a late notification of a closed session replaced the live session.
 #[test]
 fn an_ended_session_that_is_heard_of_late_takes_no_place_from_the_one_that_lives() {
     let mut cluster = Cluster::start(3);
@@ -349,6 +360,8 @@ fn an_ended_session_that_is_heard_of_late_takes_no_place_from_the_one_that_lives
     assert_eq!(cluster.receipt(follower, ticket).outcome, Outcome::Applied);
 }
 
+/// Regression: a very late answer to a read of an earlier process confirmed a new read with the same number, which then
+/// saw stale state.
 #[test]
 fn an_answer_to_an_earlier_process_confirms_no_read() {
     let mut cluster = Cluster::start(3);
@@ -361,6 +374,9 @@ fn an_answer_to_an_earlier_process_confirms_no_read() {
 }
 
 /// M-7: it alone has the block that leaves it out, so nobody else can win. It brings the others that block, and goes.
+///
+/// Regression: a node that had removed itself, and was the only one that could win, halted after each win while the
+/// others waited forever.
 #[test]
 fn a_node_that_removed_itself_and_alone_can_win_hands_over_to_those_who_stay() {
     let mut cluster = Cluster::start(2);

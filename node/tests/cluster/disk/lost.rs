@@ -208,6 +208,8 @@ fn a_node_that_lost_the_end_of_its_log_knows_it_from_the_watermark_and_recovers(
 
 /// What is noted beside the store comes to the disk now and then only: a power cut leaves an older note, here none. The
 /// store itself says that its last block was damaged.
+///
+/// Regression: the node skipped recovery after truncating a damaged log tail.
 #[test]
 fn a_node_whose_last_block_is_damaged_recovers_whatever_it_has_noted() {
     let runtime = runtime();

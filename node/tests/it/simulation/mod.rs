@@ -38,6 +38,7 @@ fn simulate(seed: u64, trace: bool) -> Outcome {
     simulate_for(seed, RUN_MS, |options| Options { trace, ..options })
 }
 
+/// Regression: these seeds also cover a leader that was blamed for blocks of a term that had ended.
 #[test]
 fn no_seed_breaks_an_invariant() {
     let (first, count) = (number("QUIPU_FIRST_SEED", 1), number("QUIPU_SEEDS", SEEDS));
@@ -66,7 +67,8 @@ fn no_seed_breaks_an_invariant() {
     assert!(count < SEEDS || absent.is_empty(), "never met: {absent:#?}");
 }
 
-/// Seeds beyond those of every change that broke an invariant before something was mended; `found.md` says what.
+/// Seeds that found bugs. The first three: a follower stopped catching up. The next two: a leader resent the same
+/// blocks endlessly. Then a stale read, and twice the election of a node with a wrong clock.
 const ONCE_BROKEN: [u64; 8] = [
     800_026, 800_101, 800_137, 800_331, 801_119, 1_001_075, 1_001_305, 1_005_732,
 ];
