@@ -1,12 +1,38 @@
-//! Keeps what goes into the daemon beside its code: the explorer's files, and its allocator for RocksDB.
+//! Adds to the daemon what is not Rust code: the explorer's files, the processor check, and RocksDB's allocator.
 
 use std::fmt::Write as _;
 use std::path::Path;
 use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
+    if !target_is("OS", "linux") {
+        println!("cargo::error=Quipu needs Linux. On other systems, use a virtual machine; see docs/install.md");
+        return Ok(());
+    }
+    link_cpu_check();
     share_allocator();
     list_explorer()
+}
+
+fn target_is(what: &str, value: &str) -> bool {
+    env::var(format!("CARGO_CFG_TARGET_{what}")).is_ok_and(|is| is == value)
+}
+
+/// Links `cpu_check.c` into every program that uses this crate.
+fn link_cpu_check() {
+    println!("cargo::rerun-if-changed=cpu_check.c");
+    if !target_is("ARCH", "x86_64") {
+        return;
+    }
+    let features = env::var("CARGO_CFG_TARGET_FEATURE").unwrap_or_default();
+    cc::Build::new()
+        .file("cpu_check.c")
+        .define("REQUIRED", format!("\",{features},\"").as_str())
+        .inherit_rustflags(false)
+        .flag("-march=x86-64")
+        // No symbol refers to the check, so the linker would otherwise drop it.
+        .link_lib_modifier("+whole-archive")
+        .compile("quipu_cpu_check");
 }
 
 /// Lets RocksDB allocate where the daemon does, by replacing C++'s `new` and `delete`.
@@ -17,10 +43,9 @@ fn main() -> io::Result<()> {
 /// with `ROCKSDB_MALLOC_USABLE_SIZE`, which asks the system about what `new` gave; `librocksdb-sys` does not set it.
 /// Without memory, `new` then aborts as Rust does, instead of throwing.
 fn share_allocator() {
-    let is = |what: &str, value: &str| env::var(format!("CARGO_CFG_TARGET_{what}")).is_ok_and(|is| is == value);
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
     let built_elsewhere = env::var_os("ROCKSDB_LIB_DIR").is_some();
-    if built_elsewhere || !(is("OS", "linux") && is("ENV", "gnu") && is("POINTER_WIDTH", "64")) {
+    if built_elsewhere || !(target_is("ENV", "gnu") && target_is("POINTER_WIDTH", "64")) {
         return;
     }
     // `operator new(size_t)` and `operator delete(void*)`; exported, so that the C++ library calls them too.
