@@ -8,8 +8,9 @@ use crate::network::{RUN_MS, lasting, simulate, simulate_for};
 use quipu_consensus::raft::RaftRules;
 use quipu_consensus::simulator::coverage::Sight;
 use quipu_consensus::simulator::run::Options;
+use quipu_testkit::{by_tier, first_seed, number};
 
-/// How many seeds each change is tested with, and from how many on every fault must have struck in every role.
+/// Seeds of the full tier. With at least this many, every fault must have struck a node in every role.
 const SEEDS: u64 = 2_000;
 
 /// What no run of honest engines can show: two blocks in one place take a liar.
@@ -46,13 +47,13 @@ const ONCE_BROKEN: &[(u64, &str)] = &[
     ),
 ];
 
-fn number(name: &str, otherwise: u64) -> u64 {
-    std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"))
+fn seeds() -> u64 {
+    number("QUIPU_SEEDS", by_tier(200, SEEDS))
 }
 
 #[test]
 fn no_seed_breaks_an_invariant() {
-    let (first, count) = (number("QUIPU_FIRST_SEED", 1), number("QUIPU_SEEDS", SEEDS));
+    let (first, count) = (first_seed(), seeds());
     let totals = run_seeds(first, count, &|seed| simulate(RaftRules, seed, false), |_| true);
     println!("{totals}");
     if let Some((seed, _)) = totals.violations.first() {
@@ -85,7 +86,7 @@ fn neither_parted_chains_nor_lasting_ills_stop_a_network() {
             parted: !ailing,
             ..lasting(RUN_MS)
         };
-        let (first, count) = (number("QUIPU_FIRST_SEED", 1), number("QUIPU_SEEDS", SEEDS).div_ceil(20));
+        let (first, count) = (first_seed(), seeds().div_ceil(20));
         let totals = run_seeds(first, count, &|seed| simulate_for(RaftRules, seed, options), |_| true);
         let option = if ailing { "--ailing" } else { "--parted" };
         assert_eq!(
@@ -104,7 +105,7 @@ fn certificates_hold_where_disks_forget() {
         certificates: true,
         ..lasting(RUN_MS)
     };
-    let (first, count) = (number("QUIPU_FIRST_SEED", 1), number("QUIPU_SEEDS", SEEDS) / 10);
+    let (first, count) = (first_seed(), seeds() / 10);
     let totals = run_seeds(first, count, &|seed| simulate_for(RaftRules, seed, options), |_| true);
     if let Some((seed, violation)) = totals.violations.first() {
         let trace = simulate_for(RaftRules, *seed, Options { trace: true, ..options }).trace;

@@ -266,8 +266,7 @@ for line in sys.stdin:
     let mut python = Command::new("python3");
     python.args(["-B", "-c", "import tomllib, blake3, cryptography"]);
     if !python.output().is_ok_and(|output| output.status.success()) {
-        println!("there is no python3 of 3.11 or later with blake3 and cryptography: not checked");
-        return;
+        return quipu_testkit::skip("no Python 3.11 or later with blake3 and cryptography");
     }
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../tools/verifiers");
     let mut python = Command::new("python3");

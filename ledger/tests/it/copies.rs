@@ -288,7 +288,12 @@ fn child_that_holds_a_store() {
 fn a_store_in_use_is_refused_and_left_alone() {
     let copy = copy_of(original().0.path());
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--ignored", "--exact", "copies::child_that_holds_a_store", "--nocapture"])
+        .args([
+            "--ignored",
+            "--exact",
+            "copies::child_that_holds_a_store",
+            "--nocapture",
+        ])
         .env("QUIPU_HELD_STORE", copy.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

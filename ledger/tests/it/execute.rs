@@ -3,6 +3,7 @@
 use crate::model;
 use crate::network;
 
+use crate::state::Maps;
 use model::Model;
 use network::{delete, put, require};
 use proptest::prelude::*;
@@ -13,7 +14,6 @@ use quipu_ledger::operation::{Condition, Operation, Version};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::transaction::SignedTransaction;
-use crate::state::Maps;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]

@@ -2,13 +2,13 @@
 
 use crate::model;
 
+use crate::state::Maps;
 use proptest::prelude::*;
 use quipu_ledger::execute::{Crew, execute, execute_by};
 use quipu_ledger::operation::{Condition, Operation};
-use crate::state::Maps;
 
-use model::{BlockPlan, TransactionPlan};
 use crate::network::{delete, put, require};
+use model::{BlockPlan, TransactionPlan};
 
 /// Threads that are made for each job.
 struct Threads(usize);

@@ -28,8 +28,7 @@ pub fn is_there() -> bool {
     python.args(["-c", "import tomllib, cryptography"]);
     let is_there = python.output().is_ok_and(|output| output.status.success());
     if !is_there {
-        println!("there is no python3 of 3.11 or later with cryptography: not checked by another program");
-        assert!(std::env::var_os("CI").is_none(), "`cargo xtask setup` installs it");
+        quipu_testkit::skip("no Python 3.11 or later with cryptography");
     }
     is_there
 }

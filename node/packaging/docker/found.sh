@@ -1,7 +1,7 @@
 #!/bin/sh
 # Founds a network of three nodes in the directory $1, unless there is one, for trying things out: one machine holds all
 # keys, and the nodes reach each other at the address $2, 127.0.0.1 if not given. Where each organisation has its own
-# machine, follow the ceremony in the README.
+# machine, follow docs/founding.md.
 set -eu
 cd "$1"
 host=${2:-127.0.0.1}

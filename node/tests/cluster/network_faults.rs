@@ -9,16 +9,17 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use history::forks::fork;
-use history::{Act, Copy, Fate, Recorded, checker};
 use crate::lab::Lab;
 use crate::lab::load::{Habits, Load};
 use crate::lab::nemesis::Nemesis;
 use crate::processes::copies;
+use history::forks::fork;
+use history::{Act, Copy, Fate, Recorded, checker};
 use quipu_consensus::simulator::random::Random;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_node::client::Client;
 use quipu_node::limits::ENGINE_SETTINGS;
+use quipu_testkit::{by_tier, first_seed, number};
 
 /// What the clients do where nothing else is wanted.
 const LOAD: Habits = Habits {
@@ -29,21 +30,17 @@ const LOAD: Habits = Habits {
 /// What a thread ended with.
 type Panic = Box<dyn std::any::Any + Send>;
 
-fn from_environment(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap())
-}
-
 fn seed() -> u64 {
     let drawn = u64::from_le_bytes(quipu_crypto::random::bytes().unwrap());
-    let seed = from_environment("QUIPU_CHAOS_SEED", drawn);
+    let seed = number("QUIPU_CHAOS_SEED", by_tier(first_seed(), drawn));
     println!("QUIPU_CHAOS_SEED={seed}");
     seed
 }
 
 #[test]
 fn what_clients_see_is_linearizable_whatever_happens_to_nodes_and_network() {
-    let seconds = from_environment("QUIPU_CHAOS_SECONDS", 90);
-    let nodes = from_environment("QUIPU_CHAOS_NODES", 5) as usize;
+    let seconds = number("QUIPU_CHAOS_SECONDS", by_tier(15, 90));
+    let nodes = number("QUIPU_CHAOS_NODES", 5) as usize;
     println!("QUIPU_CHAOS_SECONDS={seconds} QUIPU_CHAOS_NODES={nodes}");
     let seed = seed();
     let mut random = Random::new(seed);
@@ -96,7 +93,7 @@ fn end(lab: &mut Lab, load: Load, looker: &Client, before: Result<(), Panic>) {
 /// `QUIPU_FAILOVER_ROUNDS` says how often.
 #[test]
 fn writes_resume_soon_after_the_leader_was_killed() {
-    let rounds = from_environment("QUIPU_FAILOVER_ROUNDS", 6);
+    let rounds = number("QUIPU_FAILOVER_ROUNDS", by_tier(2, 6));
     let seed = seed();
     let mut random = Random::new(seed);
     let mut lab = Lab::start(3, seed);

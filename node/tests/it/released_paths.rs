@@ -259,8 +259,8 @@ fn every_released_path_can_be_imported() {
     use quipu_ledger::limits::MAX_BLOCK_BYTES as _;
     use quipu_ledger::limits::MAX_BLOCK_TRANSACTIONS as _;
     use quipu_ledger::limits::MAX_CERTIFICATE_BYTES as _;
-    use quipu_ledger::limits::MAX_CHUNKS as _;
     use quipu_ledger::limits::MAX_CHUNK_BYTES as _;
+    use quipu_ledger::limits::MAX_CHUNKS as _;
     use quipu_ledger::limits::MAX_ENTRY_BYTES as _;
     use quipu_ledger::limits::MAX_EVIDENCE_BYTES as _;
     use quipu_ledger::limits::MAX_EXPORT_RECORD_BYTES as _;
@@ -601,15 +601,15 @@ fn every_released_path_can_be_imported() {
     use quipu_node::limits::ADMISSION_BATCH_BYTES as _;
     use quipu_node::limits::ADMISSION_ROOM as _;
     use quipu_node::limits::ADMISSION_WAIT_MS as _;
-    use quipu_node::limits::ADMITTED_QUEUE as _;
     use quipu_node::limits::ADMIT_AGAIN_MS as _;
+    use quipu_node::limits::ADMITTED_QUEUE as _;
     use quipu_node::limits::CERTIFY_AGAIN_MS as _;
     use quipu_node::limits::CERTIFY_INTERVAL_MS as _;
     use quipu_node::limits::CLOCK_INTERVAL_MS as _;
     use quipu_node::limits::ENGINE_SETTINGS as _;
     use quipu_node::limits::ENOUGH_TRANSACTIONS as _;
-    use quipu_node::limits::EVENTS_AT_ONCE as _;
     use quipu_node::limits::EVENT_QUEUE as _;
+    use quipu_node::limits::EVENTS_AT_ONCE as _;
     use quipu_node::limits::EXECUTION_QUEUE_BLOCKS as _;
     use quipu_node::limits::EXECUTION_WAIT_MS as _;
     use quipu_node::limits::FORWARD_AGAIN_MS as _;

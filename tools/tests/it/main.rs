@@ -19,7 +19,10 @@ mod run;
 mod backup;
 mod bench;
 mod ceremony;
+mod cli_reference;
 mod clients;
+#[cfg(target_arch = "x86_64")]
+mod cpu;
 mod explorer;
 mod export;
 mod membership;

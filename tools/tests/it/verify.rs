@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use crate::run::{Said, command, node_program, said, text};
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_crypto::key_file;
 use quipu_ledger::block::Block;
 use quipu_ledger::evidence::Evidence;
 use quipu_ledger::store::{LogChange, Store};
-use crate::run::{Said, command, node_program, said, text};
 use serde_json::Value;
 
 /// A network of three in the folder `net` of another one, in which all is run.

@@ -91,9 +91,8 @@ fn program(name: &str) -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// Says so; where everything must be there, that is a failure.
+/// Counts the test as skipped, or fails it under CI. Always false.
 fn missing(what: &str) -> bool {
-    println!("there is no {what}: not checked");
-    assert!(std::env::var_os("CI").is_none(), "`cargo xtask setup` installs {what}");
+    quipu_testkit::skip(&format!("no {what}"));
     false
 }

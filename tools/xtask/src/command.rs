@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 /// A cargo that runs in `root` with `variables` added. What `cargo run` told *us* is taken away again: build scripts
 /// that watch those variables would otherwise run anew whenever the user changes between `cargo` and `cargo xtask`.
@@ -40,6 +40,38 @@ pub(crate) fn answer<I: AsRef<OsStr>>(program: &str, arguments: impl IntoIterato
     (output.status.success() && !text.is_empty()).then_some(text)
 }
 
+/// The standard output of git in `root`, as [`answer`] returns it.
+pub(crate) fn git(root: &Path, arguments: &[&str]) -> Option<String> {
+    let folder = [OsStr::new("-C"), root.as_os_str()];
+    answer("git", folder.into_iter().chain(arguments.iter().map(OsStr::new)))
+}
+
+/// Every file of the checkout that git tracks or would add, relative to `root`.
+pub(crate) fn git_files(root: &Path) -> anyhow::Result<Vec<String>> {
+    let arguments = [
+        "ls-files",
+        "-z",
+        "--cached",
+        "--others",
+        "--exclude-standard",
+        "--deduplicate",
+    ];
+    let list = git(root, &arguments).context("`git ls-files` lists no files; the checks need a git checkout")?;
+    // A file that is deleted but not yet committed is still listed.
+    Ok(list
+        .split('\0')
+        .filter(|path| root.join(path).is_file())
+        .map(str::to_owned)
+        .collect())
+}
+
+/// Prints and runs a command that must succeed.
+pub(crate) fn run(command: &mut Command) -> anyhow::Result<()> {
+    println!("$ {}", shown(command));
+    ensure!(succeeds(command)?, "`{}` failed; see above", shown(command));
+    Ok(())
+}
+
 /// The command as a user could type it.
 pub(crate) fn shown(command: &Command) -> String {
     let program = Path::new(command.get_program())
@@ -52,7 +84,8 @@ pub(crate) fn shown(command: &Command) -> String {
         .join(" ")
 }
 
-fn quoted(word: &str) -> String {
+/// A word as a shell needs it.
+pub(crate) fn quoted(word: &str) -> String {
     let plain = |character: char| character.is_alphanumeric() || "-_=./:,+@%".contains(character);
     if !word.is_empty() && word.chars().all(plain) {
         word.to_owned()

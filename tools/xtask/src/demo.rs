@@ -3,55 +3,72 @@
 //! step prints its command and its output; a step whose expectation does not hold ends the demo with an error.
 
 mod copy;
+mod keep;
 mod stage;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
+use crate::check::Outcome;
 use crate::keeper::Keeper;
+use crate::setup::Purpose;
 use crate::{command, setup};
 use stage::Stage;
 
 /// A package that stands in both files: once in the index, twice among the updates.
 const KEY: &str = "libactivemq-java";
-const PACKAGES: &str = "tools/data/debian-packages.ndjson";
+pub(crate) const PACKAGES: &str = "tools/data/debian-packages.ndjson";
 const UPDATES: &str = "tools/data/debian-security-updates.ndjson";
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
 /// `quipu verify` exits so when it finds something.
 const VERIFICATION_FAILED: i32 = 3;
 
 /// `cargo xtask demo`.
-pub(crate) fn run(root: &Path, built: Option<&Path>) -> anyhow::Result<()> {
-    play(root, &programs(root, built)?)
-}
-
-/// The whole story, with built programs.
-pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<()> {
+pub(crate) fn run(root: &Path, built: Option<&Path>, keep: bool) -> anyhow::Result<()> {
+    let programs = programs(root, built)?;
     let keeper = Keeper::new("demo", &programs.join("quipu"))?;
-    let stage = Stage::new(root, programs, keeper.folder());
+    let folder = keeper.folder().to_owned();
+    let stage = Stage::new(root, &programs, &folder);
     let started = Instant::now();
     let told = tell(&stage);
-    let folder = keeper.folder().to_owned();
-    let down = keeper.end(told.is_err());
-    if told.is_err() {
-        println!(
-            "\nWhat was built up stands in {} for you to look at; its nodes are stopped.",
+    let ended = keeper.end(keep || told.is_err());
+    told.with_context(|| {
+        format!(
+            "the demo failed; its nodes are stopped, and its files are in {}",
             folder.display()
+        )
+    })?;
+    ended?;
+    if keep {
+        keep::restart(&stage)?.print();
+    } else {
+        println!(
+            "\nDone in {} s. The nodes are stopped and their files removed; `--keep` leaves them running.",
+            started.elapsed().as_secs()
         );
     }
-    told?;
-    down?;
-    println!(
-        "\nThat is all, after {} s: every node stopped, the folder removed.",
-        started.elapsed().as_secs()
-    );
     Ok(())
 }
 
-/// The folder that holds both programs, which are built, with all that this needs, unless they are there.
+/// Tests the demo, and everything that `--keep` tells the user to try.
+pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
+    let keeper = Keeper::new("demo", &programs.join("quipu"))?;
+    let stage = Stage::new(root, programs, keeper.folder());
+    let checked = tell(&stage).and_then(|()| {
+        let told = keep::restart(&stage)?;
+        let explorer = format!("curl -sSf {} | grep -q '<title>'", told.explorer);
+        let script = [told.commands, vec![explorer, told.stop]].concat().join("; ");
+        command::run(Command::new("sh").args(["-ec", &script]))
+    });
+    keeper.end(false)?;
+    checked.map(|()| Outcome::Passed)
+}
+
+/// Returns the folder with both programs: `built` if it is given, or else the target folder, after building them.
 pub(crate) fn programs(root: &Path, built: Option<&Path>) -> anyhow::Result<PathBuf> {
     if let Some(folder) = built {
         return folder
@@ -59,15 +76,18 @@ pub(crate) fn programs(root: &Path, built: Option<&Path>) -> anyhow::Result<Path
             .with_context(|| format!("no folder {}", folder.display()));
     }
     println!("== What the build needs");
-    let environment = setup::prepare(root, false)?;
-    println!("\n== The programs (the first build compiles RocksDB: about ten minutes on two cores)");
+    let environment = setup::prepare(root, Purpose::Build, false)?;
+    println!("\n== Building the programs. The first build compiles RocksDB, and prints nothing for some minutes.");
     let mut cargo = command::cargo(root, &environment);
-    cargo.args(["build", "--release", "--bin", "quipu", "--bin", "quipu-node"]);
-    println!("$ {}", command::shown(&cargo));
-    ensure!(
-        command::succeeds(&mut cargo)?,
-        "the build failed; mend what the compiler names"
-    );
+    command::run(cargo.args([
+        "build",
+        "--release",
+        "--timings",
+        "--bin",
+        "quipu",
+        "--bin",
+        "quipu-node",
+    ]))?;
     Ok(setup::target_directory(root)?.join("release"))
 }
 
@@ -84,7 +104,7 @@ fn tell(stage: &Stage) -> anyhow::Result<()> {
 
 fn start(stage: &Stage) -> anyhow::Result<()> {
     stage.chapter("A network of three nodes, each a process of its own");
-    stage.show_environment();
+    stage.exports().iter().for_each(|line| println!("$ {line}"));
     stage.show(&["network", "up", "--nodes", "3", "--dir", stage.network(), "--detach"])?;
     stage.show(&["network", "status"])?;
     let pids = pids(stage)?;

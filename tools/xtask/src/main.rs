@@ -1,37 +1,46 @@
-//! # xtask: what developers run
+//! # xtask: the developers' commands
 //!
-//! `cargo xtask setup | test | tidy | demo | readme | package | observe | mutants | simulate | bench | audience |
-//! join`: everything that a fresh clone needs, in one place, without RocksDB among its own dependencies, so that it
-//! builds in half a minute and can prepare what RocksDB needs.
+//! `cargo xtask` sets up a fresh clone, and runs the demo, the tests and the benchmarks. It does not depend on RocksDB,
+//! so it builds quickly and can install what RocksDB needs. `docs/contributing.md` describes the commands.
 //!
-//! | module | keeps |
+//! | module | job |
 //! | --- | --- |
-//! | [`setup`] | finding, and where possible installing, what the build needs |
-//! | [`suite`] | `cargo xtask test`: the checks in their order, and the count of tests at the end |
+//! | [`setup`] | finds or installs what the build and the tests need |
+//! | [`suite`] | `cargo xtask test`: the checks of both tiers, in order |
+//! | [`check`] | the outcome of a check that may be skipped |
 //! | [`tidy`] | the house rules, each a [`tidy::rule::Rule`] |
-//! | [`demo`] | the story of a network whose leader is killed and whose copies are verified |
-//! | [`tour`] | the README's commands, run and compared |
-//! | [`mod@package`] | the Debian package, and the test that installs it |
-//! | [`observe`] | the test in which Prometheus reads a live network, our alerts and our dashboard |
-//! | [`simulate`] | seeds of the simulated network, as many and as long as one likes, and the trace of one |
-//! | [`mod@bench`] | the standard measurements, on networks of their own, beside an earlier set |
-//! | [`audience`] | what writers feel of those who read and follow the ledger over HTTP |
-//! | [`join`] | a new node that comes to a large network while writes go on |
-//! | [`mutants`] | the search for what kills each planted bug of the ordering engine |
-//! | [`keeper`] | that whatever a run started is stopped, however the run ends |
-//! | [`command`] | running other programs: cargo without our own traces, output passed on while it is read |
+//! | [`lint`] | linters and type checkers for Python, JavaScript and TypeScript |
+//! | [`demo`] | the demo: a network whose leader is killed and whose copies are verified |
+//! | [`tour`] | runs the manual's commands and compares their output |
+//! | [`install`] | tests the README's install command |
+//! | [`released`] | builds the released commit for the compatibility tests |
+//! | [`mod@package`] | makes the Debian package, and tests installing it |
+//! | [`observe`] | tests metrics, alerts and dashboard with Prometheus |
+//! | [`simulate`] | runs seeds of the simulator, or traces one |
+//! | [`mutants`] | searches for the seed that kills each mutant of the Raft engine |
+//! | [`mod@bench`] | the standard benchmarks |
+//! | [`audience`] | measures how HTTP readers and subscribers affect writers |
+//! | [`join`] | measures how a joining node affects writers |
+//! | [`keeper`] | stops the networks of a run, however it ends |
+//! | [`command`] | runs other programs |
 #![forbid(unsafe_code)]
 #![expect(clippy::print_stdout, reason = "a developer's tool speaks to its terminal")]
 
 mod audience;
 mod bench;
+mod check;
 mod command;
 mod demo;
+mod install;
 mod join;
 mod keeper;
+mod lint;
+#[cfg(test)]
+mod manual;
 mod mutants;
 mod observe;
 mod package;
+mod released;
 mod setup;
 mod simulate;
 mod suite;
@@ -41,7 +50,7 @@ mod tour;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::{Parser, Subcommand};
 
 /// What developers of Quipu run.
@@ -60,18 +69,30 @@ enum Verb {
         #[arg(long)]
         check: bool,
     },
-    /// Every check: format, lints, documentation, house rules, tests. Sets up what it needs.
-    Test,
+    /// Run every check: format, lints, documentation, house rules, tests. Installs the tools that they need.
+    Test {
+        /// Run the full tier: more seeds, longer chaos runs, the install from git, and the upgrade from the release.
+        #[arg(long)]
+        full: bool,
+    },
     /// Only the house rules.
     Tidy,
-    /// Three nodes, a real data set, a killed leader, three verified copies, one flipped byte. Sets up what it needs.
+    /// Three nodes, a real data set, a killed leader, three verified copies, one flipped byte.
+    ///
+    /// Installs only what the build needs, and says so first.
     Demo {
+        /// Leave the network running, and print its explorer's address and commands to try.
+        #[arg(long)]
+        keep: bool,
         /// Use the programs in this folder instead of building them.
         #[arg(long, value_name = "DIR")]
         programs: Option<PathBuf>,
     },
-    /// Run the commands of README.md and compare what they print.
-    Readme {
+    /// Run the commands in the README and the manual, and compare what they print.
+    #[command(alias = "readme")]
+    Manual {
+        /// Pages to test, such as docs/tutorial.md [default: all].
+        pages: Vec<String>,
         /// Use the programs in this folder instead of building them.
         #[arg(long, value_name = "DIR")]
         programs: Option<PathBuf>,
@@ -127,27 +148,17 @@ fn run(verb: &Verb) -> anyhow::Result<()> {
     let root = workspace_root()?;
     match verb {
         Verb::Setup { check } => setup::run(&root, *check),
-        Verb::Test => suite::run(&root),
-        Verb::Demo { programs } => demo::run(&root, programs.as_deref()),
-        Verb::Readme { programs } => tour::run(&root, programs.as_deref()),
+        Verb::Test { full } => suite::run(&root, *full),
+        Verb::Demo { programs, keep } => demo::run(&root, programs.as_deref(), *keep),
+        Verb::Manual { pages, programs } => tour::run(&root, pages, programs.as_deref()),
         Verb::Package { programs, play } => package::run(&root, programs.as_deref(), *play),
-        Verb::Observe { programs } => observe::play(&root, &demo::programs(&root, programs.as_deref())?).map(drop),
+        Verb::Observe { programs } => observe::run(&root, programs.as_deref()),
         Verb::Bench(options) => bench::run(&root, options),
         Verb::Audience(options) => audience::run(&root, options),
         Verb::Join(options) => join::run(&root, options),
         Verb::Simulate(options) => simulate::run(&root, options),
         Verb::Mutants { name, seeds, record } => mutants::run(&root, name, *seeds, *record),
-        Verb::Tidy => {
-            let findings = tidy::check(&root)?;
-            for finding in &findings {
-                println!("{finding}");
-            }
-            if !findings.is_empty() {
-                bail!("{} findings of the house rules", findings.len());
-            }
-            println!("the house is tidy");
-            Ok(())
-        }
+        Verb::Tidy => tidy::run(&root),
     }
 }
 

@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
+use crate::check::Outcome;
 use crate::keeper::Keeper;
-use crate::{command, setup};
+use crate::{command, demo, setup};
 
 const ALERTS: &str = "node/packaging/prometheus/alerts.yml";
 const ALERT_TESTS: &str = "node/packaging/prometheus/alerts.test.yml";
@@ -27,13 +28,22 @@ struct Tools {
     promtool: PathBuf,
 }
 
-/// The whole test, with built programs. False where there is no Prometheus.
-pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<bool> {
+/// `cargo xtask observe`.
+pub(crate) fn run(root: &Path, built: Option<&Path>) -> anyhow::Result<()> {
+    if built.is_none() {
+        setup::prepare(root, setup::Purpose::Tests, false)?;
+    }
+    play(root, &demo::programs(root, built)?)?
+        .report(quipu_testkit::is_ci())
+        .map(drop)
+}
+
+/// The whole test, with built programs. Skipped if there is no Prometheus.
+pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     let target = setup::target_directory(root)?;
     let tools = setup::fetched::prometheus(&target).zip(setup::fetched::promtool(&target));
     let Some((prometheus, promtool)) = tools else {
-        println!("   alerts and dashboard are not tested: there is no prometheus");
-        return Ok(false);
+        return Ok(Outcome::Skipped("Prometheus is not installed"));
     };
     let tools = Tools { prometheus, promtool };
     for arguments in [["check", "rules", ALERTS], ["test", "rules", ALERT_TESTS]] {
@@ -50,7 +60,7 @@ pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<bool> {
     let ended = keeper.end(false);
     watched?;
     ended?;
-    Ok(true)
+    Ok(Outcome::Passed)
 }
 
 /// Stops what it holds when it is dropped.

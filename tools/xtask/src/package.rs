@@ -8,6 +8,8 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
+use crate::check::Outcome;
+use crate::setup::Purpose;
 use crate::{command, demo, setup};
 
 /// Makes the room.
@@ -21,9 +23,10 @@ const UNIT: &str = "node/packaging/quipu-node.service";
 
 /// `cargo xtask package`.
 pub(crate) fn run(root: &Path, built: Option<&Path>, try_it: bool) -> anyhow::Result<()> {
+    setup::prepare(root, Purpose::Package, false)?;
     let programs = demo::programs(root, built)?;
     if try_it {
-        return play(root, &programs).map(drop);
+        return play(root, &programs)?.report(quipu_testkit::is_ci()).map(drop);
     }
     let package = make(root, &programs)?;
     println!("{}", package.display());
@@ -77,16 +80,10 @@ fn make(root: &Path, programs: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Makes the package, installs it, runs a node of it and a network as the compose file does, and removes it again.
-/// False where this machine is no Debian, or not ours; in CI that is an error.
-pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<bool> {
+pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     let target = setup::target_directory(root)?;
     if !setup::apt_is_ours() || setup::fetched::cargo_deb(&target).is_none() {
-        ensure!(
-            std::env::var_os("CI").is_none(),
-            "this needs Debian, root and cargo-deb"
-        );
-        println!("   the package is not tested: that needs Debian, root and cargo-deb");
-        return Ok(false);
+        return Ok(Outcome::Skipped("testing the package needs Debian, root and cargo-deb"));
     }
     let package = make(root, programs)?;
     check_unit(root, &programs.join("quipu-node"))?;
@@ -96,6 +93,7 @@ pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<bool> {
     ensure!(made, "no room to install the package in; see above");
     std::fs::copy(package, room.join("quipu.deb"))?;
     std::fs::copy(root.join(COMPOSE), room.join("compose.yaml"))?;
+    std::fs::copy(root.join(demo::PACKAGES), room.join("records.ndjson"))?;
     std::fs::write(room.join("play.sh"), PLAY)?;
     let mut play = Command::new("timeout");
     play.args(["--foreground", "120", "chroot"])
@@ -109,7 +107,7 @@ pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<bool> {
         command::succeeds(&mut play)?,
         "the package does not do what it should; see above"
     );
-    Ok(true)
+    Ok(Outcome::Passed)
 }
 
 /// One of the many addresses of this machine itself; two runs at a time have two.

@@ -66,7 +66,12 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
         Participant::Engine => ("quipu-consensus", "simulate"),
         Participant::Replica => ("quipu-node", "simulate_replicas"),
     };
-    let mut cargo = command::cargo(root, &[]);
+    // Only the replica needs RocksDB.
+    let environment = match options.participant {
+        Participant::Engine => setup::Environment::new(),
+        Participant::Replica => setup::prepare(root, setup::Purpose::Build, false)?,
+    };
+    let mut cargo = command::cargo(root, &environment);
     cargo.args(["run", "--release", "--package", package, "--example", example, "--"]);
     let mut number = |name: &str, value: Option<u64>| {
         if let Some(value) = value {

@@ -1,208 +1,195 @@
-//! Keeps the checks of `cargo xtask test` and their order: the cheap ones first, the first failure ends the run and
-//! says what to do. Everything is built with `--release`, the one profile. The last line counts the tests.
+//! `cargo xtask test`: the checks of both tiers, in order.
+//!
+//! Static checks and the build come first, and their first failure ends the run. After them every test and end-to-end
+//! check runs, whatever fails. Everything is built with `--release`. The last line counts the tests.
+
+mod count;
 
 use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail, ensure};
 
-use crate::{command, demo, observe, package, setup, tidy, tour};
+use crate::check::Outcome;
+use crate::setup::Purpose;
+use crate::{command, demo, install, lint, observe, package, released, setup, tidy, tour};
+use count::Count;
 
-/// Tests that passed and failed.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-struct Count {
-    passed: u64,
-    failed: u64,
-}
-
-/// What the checks run on: the checkout and the environment of cargo.
+/// A run of the checks.
 struct Suite<'a> {
     root: &'a Path,
     environment: setup::Environment,
+    count: Count,
 }
 
-/// `cargo xtask test`.
-pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
+/// Runs the quick tier, or the full one.
+pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
     let started = Instant::now();
-    announce("set-up");
+    println!("== set-up");
+    let mut environment = setup::prepare(root, Purpose::Tests, false)?;
+    environment.push(("INSTA_UPDATE".to_owned(), "no".to_owned()));
+    let tier = choose_tier(root, full, &mut environment);
+    println!("\n== {tier}");
     let mut suite = Suite {
         root,
-        environment: setup::prepare(root, false)?,
+        environment,
+        count: Count::default(),
     };
-    suite.step("format", &["fmt", "--all", "--check"], "run `cargo fmt --all`")?;
-    announce("house rules");
-    house_rules(root)?;
-    println!("== The next step compiles RocksDB once for this target folder: about ten minutes on two cores.");
-    let clippy = [
-        "clippy",
-        "--workspace",
-        "--all-targets",
-        "--release",
-        "--keep-going",
-        "--",
-        "-D",
-        "warnings",
-    ];
-    suite.step("lints", &clippy, "mend what clippy names")?;
-    suite.documentation()?;
-    suite.supply_chain()?;
-    suite.step(
-        "programs",
-        &["build", "--release", "--workspace", "--bins"],
-        "mend what the compiler names",
-    )?;
-    let mut count = suite.tests()?;
-    suite.plays(&mut count)?;
-    println!("\n== all checks done in {} s", started.elapsed().as_secs());
-    println!("{} passed, {} failed", count.passed, count.failed);
-    if count.failed > 0 {
-        bail!("{} tests failed; their output stands above", count.failed)
-    } else {
-        Ok(())
-    }
+    suite.static_checks()?;
+    suite.tests()?;
+    suite.end_to_end(full)?;
+    println!("\n== done in {} s: {tier}", started.elapsed().as_secs());
+    println!("{}", suite.count);
+    ensure!(
+        suite.count.failed == 0,
+        "{} tests failed; see above",
+        suite.count.failed
+    );
+    Ok(())
 }
 
-fn announce(name: &str) {
+/// Adds the tier and its first seed to the environment, and describes them.
+fn choose_tier(root: &Path, full: bool, environment: &mut setup::Environment) -> String {
+    let name = quipu_testkit::FIRST_SEED;
+    let commit = || command::git(root, &["rev-parse", "HEAD"]).and_then(|commit| seed_of(&commit));
+    // The full tier asserts that its seeds meet every fault, which is known of the seeds from 1.
+    let default = if full { 1 } else { commit().unwrap_or(1) };
+    let seed = std::env::var(name).unwrap_or_else(|_| default.to_string());
+    let description = format!("{} tier, {name}={seed}", if full { "full" } else { "quick" });
+    environment.push((name.to_owned(), seed));
+    environment.extend((!full).then(|| (quipu_testkit::QUICK.to_owned(), "1".to_owned())));
+    description
+}
+
+/// The first eight hexadecimal digits of a commit id, as a number.
+fn seed_of(commit: &str) -> Option<u64> {
+    u64::from_str_radix(commit.get(..8)?, 16).ok()
+}
+
+/// Prints a heading, runs `work`, and prints how long it took.
+fn timed<T>(name: &str, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
     println!("\n== {name}");
-}
-
-fn house_rules(root: &Path) -> anyhow::Result<()> {
-    let findings = tidy::check(root)?;
-    for finding in &findings {
-        println!("{finding}");
+    let started = Instant::now();
+    let result = work();
+    let seconds = started.elapsed().as_secs();
+    match &result {
+        Ok(_) => println!("   {name}: done after {seconds} s"),
+        Err(error) => println!("   {name}: FAILED after {seconds} s: {error:#}"),
     }
-    if findings.is_empty() {
-        Ok(())
-    } else {
-        bail!("{} findings of the house rules", findings.len())
-    }
+    result
 }
 
 impl Suite<'_> {
-    fn cargo(&self, arguments: &[&str]) -> Command {
+    /// A cargo command; `arguments` are separated by spaces.
+    fn cargo(&self, arguments: &str) -> Command {
         let mut cargo = command::cargo(self.root, &self.environment);
-        cargo.args(arguments);
+        cargo.args(arguments.split(' '));
         cargo
     }
 
-    /// One check that is one cargo call.
-    fn step(&self, name: &str, arguments: &[&str], advice: &str) -> anyhow::Result<()> {
-        self.checked(name, &mut self.cargo(arguments), advice)
+    /// Runs and counts a check that can be skipped. A failure does not end the run.
+    fn check(&mut self, name: &str, check: impl FnOnce(&Self) -> anyhow::Result<Outcome>) {
+        let result = timed(name, || check(self)?.report(quipu_testkit::is_ci()));
+        self.count.add(&result);
     }
 
-    fn checked(&self, name: &str, cargo: &mut Command, advice: &str) -> anyhow::Result<()> {
-        announce(&format!("{name}: {}", command::shown(cargo)));
-        let started = Instant::now();
-        let ok = command::succeeds(cargo)?;
-        println!(
-            "   {name}: {} after {} s",
-            if ok { "fine" } else { "FAILED" },
-            started.elapsed().as_secs()
-        );
-        if ok {
-            Ok(())
-        } else {
-            bail!("{name} failed; {advice}, then run `cargo xtask test` again")
-        }
-    }
-
-    fn documentation(&self) -> anyhow::Result<()> {
-        let mut cargo = self.cargo(&["doc", "--no-deps", "--workspace", "--release"]);
-        cargo.env("RUSTDOCFLAGS", "-D warnings");
-        self.checked("documentation", &mut cargo, "mend what rustdoc names")
-    }
-
-    /// Licences and sources of the dependencies, where cargo-deny is installed.
-    fn supply_chain(&self) -> anyhow::Result<()> {
-        if command::answer("cargo", ["deny", "--version"]).is_none() {
-            println!("\n== supply chain: skipped, cargo-deny is not installed");
-            return Ok(());
-        }
-        let arguments = ["deny", "--offline", "check", "licenses", "bans", "sources"];
-        self.step("supply chain", &arguments, "see deny.toml")
-    }
-
-    /// Those that play with real programs and real networks, each counted as one test.
-    fn plays(&self, count: &mut Count) -> anyhow::Result<()> {
-        let programs = setup::target_directory(self.root)?.join("release");
-        if tour::is_there(self.root) {
-            self.play("README: its commands, and what they print", count, || {
-                tour::play(self.root, &programs).map(|()| true)
-            });
-        } else {
-            println!("\n== README: skipped, it has no tour yet");
-        }
-        self.play("demo", count, || demo::play(self.root, &programs).map(|()| true));
-        self.play("metrics, alerts and dashboard", count, || {
-            observe::play(self.root, &programs)
+    fn static_checks(&mut self) -> anyhow::Result<()> {
+        let step = |name, mut cargo: Command| timed(name, || command::run(&mut cargo));
+        step("format", self.cargo("fmt --all --check")).context("run `cargo fmt --all`")?;
+        timed("house rules", || tidy::run(self.root))?;
+        println!("\nThe first run in a target folder compiles RocksDB and the other dependencies now.");
+        let clippy = "clippy --workspace --all-targets --release --keep-going -- -D warnings";
+        step("Rust lints", self.cargo(clippy))?;
+        let mut doc = self.cargo("doc --no-deps --workspace --release");
+        doc.env("RUSTDOCFLAGS", "-D warnings");
+        step("API documentation", doc)?;
+        self.check("Python lints and types", |suite| {
+            lint::python(suite.root, &suite.environment)
         });
-        self.play("Debian package", count, || package::play(self.root, &programs));
+        self.check("JavaScript lints and types", |suite| {
+            lint::javascript(suite.root, &suite.environment)
+        });
+        self.check("licences and sources of dependencies", Self::supply_chain);
         Ok(())
     }
 
-    /// Counts one; where `play` answers that this machine cannot do it, none.
-    fn play(&self, name: &str, count: &mut Count, play: impl FnOnce() -> anyhow::Result<bool>) {
-        announce(name);
-        match play() {
-            Ok(played) => count.passed = count.passed.saturating_add(u64::from(played)),
-            Err(error) => {
-                println!("   {name}: FAILED: {error:#}");
-                count.failed = count.failed.saturating_add(1);
-            }
-        }
+    fn supply_chain(&self) -> anyhow::Result<Outcome> {
+        let Some(program) = setup::fetched::cargo_deny(&setup::target_directory(self.root)?) else {
+            return Ok(Outcome::Skipped("cargo-deny is not installed"));
+        };
+        let mut deny = Command::new(program);
+        deny.args(["--locked", "check", "licenses", "bans", "sources"]);
+        command::run(deny.current_dir(self.root)).context("see deny.toml")?;
+        Ok(Outcome::Passed)
     }
 
-    /// Every test, side by side where nextest is installed; then the examples in the documentation.
-    fn tests(&mut self) -> anyhow::Result<Count> {
-        self.environment.push(("INSTA_UPDATE".to_owned(), "no".to_owned()));
+    /// Builds the programs and the tests together, then runs every test and the examples in the API documentation.
+    fn tests(&mut self) -> anyhow::Result<()> {
+        timed("build", || {
+            command::run(&mut self.cargo("build --release --workspace --bins --tests"))
+        })?;
+        self.run_tests("tests", self.test_runner(None))?;
+        let examples = self.cargo("test --doc --release --workspace --no-fail-fast");
+        self.run_tests("examples in the API documentation", examples)
+    }
+
+    /// The command that runs all tests, or only the ignored ones whose name contains `ignored`.
+    fn test_runner(&self, ignored: Option<&str>) -> Command {
         let nextest = command::answer("cargo", ["nextest", "--version"]).is_some();
-        let runner: &[&str] = if nextest { &["nextest", "run"] } else { &["test"] };
-        let mut units = self.cargo(runner);
-        // Not what stands under `examples`: the lints have read it, and no test runs it.
-        units.args(["--release", "--workspace", "--tests", "--no-fail-fast"]);
-        let examples = self.cargo(&["test", "--doc", "--release", "--workspace", "--no-fail-fast"]);
-        let mut total = Count::default();
-        for (name, mut cargo) in [("tests", units), ("examples in the documentation", examples)] {
-            announce(&format!("{name}: {}", command::shown(&cargo)));
-            let started = Instant::now();
-            let (ok, lines) = command::passed_on(&mut cargo)?;
-            let count = counted(&lines);
-            println!("   {name}: {count:?} after {} s", started.elapsed().as_secs());
-            if !ok && count.failed == 0 {
-                bail!("{name} failed before they were counted; see above");
-            }
-            total.passed = total.passed.saturating_add(count.passed);
-            total.failed = total.failed.saturating_add(count.failed);
-        }
-        Ok(total)
+        let mut runner = self.cargo(if nextest { "nextest run" } else { "test" });
+        runner.args(["--release", "--workspace", "--tests", "--no-fail-fast", "--"]);
+        // Cargo's own runner knows nothing of the limits in .config/nextest.toml.
+        runner.args((!nextest).then_some("--test-threads=1"));
+        runner.args(ignored.into_iter().flat_map(|name| ["--ignored", name]));
+        runner
     }
-}
 
-/// Reads the summaries of nextest (`Summary [..] 3 tests run: 2 passed, 1 failed, 0 skipped`) and of cargo's own
-/// runner (`test result: ok. 2 passed; 0 failed; ...`).
-fn counted(lines: &[String]) -> Count {
-    let mut count = Count::default();
-    for line in lines {
-        // nextest repeats, indented, what the failed tests printed: their own `test result:` does not count.
-        if !line.trim_start().starts_with("Summary [") && !line.starts_with("test result:") {
-            continue;
-        }
-        let words: Vec<&str> = line
-            .split([' ', ',', ';', '(', ')'])
-            .filter(|word| !word.is_empty())
-            .collect();
-        for pair in words.windows(2) {
-            let [number, what] = pair else { continue };
-            let number = number.parse().unwrap_or(0);
-            match *what {
-                "passed" => count.passed = count.passed.saturating_add(number),
-                "failed" | "timed" => count.failed = count.failed.saturating_add(number),
-                _ => {}
+    /// Runs a test runner and counts its tests. Only a runner that reports no failed test, yet fails, ends the run.
+    fn run_tests(&mut self, name: &str, mut runner: Command) -> anyhow::Result<()> {
+        let skipped = tempfile::NamedTempFile::new()?;
+        runner.env(quipu_testkit::SKIPPED_FILE, skipped.path());
+        timed(name, || {
+            println!("$ {}", command::shown(&runner));
+            let (succeeded, lines) = command::passed_on(&mut runner)?;
+            let failed_before = self.count.failed;
+            self.count.add_summaries(&lines);
+            let records = std::fs::read_to_string(skipped.path())?;
+            records.lines().for_each(|line| println!("   skipped: {line}"));
+            self.count.add_skipped(&records);
+            if !succeeded && self.count.failed == failed_before {
+                bail!("{name}: the test runner failed; see above");
             }
-        }
+            Ok(())
+        })
     }
-    count
+
+    /// Checks with the real programs, each counted as one test.
+    fn end_to_end(&mut self, full: bool) -> anyhow::Result<()> {
+        let root = self.root;
+        let programs = setup::target_directory(root)?.join("release");
+        for page in tour::pages(root)? {
+            self.check(&page, |_| tour::play(root, &page, &programs));
+        }
+        self.check("demo", |_| demo::check(root, &programs));
+        self.check("metrics, alerts and dashboard", |_| observe::play(root, &programs));
+        self.check("Debian package", |_| package::play(root, &programs));
+        if !full {
+            return Ok(());
+        }
+        self.check("install from a git URL", |suite| {
+            install::check(root, &suite.environment)
+        });
+        let mut release = None;
+        self.check("build of the released commit", |suite| {
+            release = released::build(root, &suite.environment)?;
+            Ok(release.as_ref().map_or(released::NO_HISTORY, |_| Outcome::Passed))
+        });
+        let Some(release) = release else { return Ok(()) };
+        let mut runner = self.test_runner(Some("released::"));
+        runner.envs(release);
+        self.run_tests("compatibility with the released programs", runner)
+    }
 }
 
 #[cfg(test)]
@@ -210,13 +197,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn summaries_are_counted() {
-        let lines = [
-            "     Summary [   0.005s] 5 tests run: 3 passed (1 slow), 1 failed, 1 timed out, 2 skipped",
-            "test result: ok. 4 passed; 0 failed; 1 ignored; 0 measured; 9 filtered out; finished in 0.1s",
-            "    test result: FAILED. 0 passed; 1 failed; 0 ignored; 0 measured; 45 filtered out; finished in 1.49s",
-            "not a summary: 7 passed",
-        ];
-        assert_eq!(counted(&lines.map(str::to_owned)), Count { passed: 7, failed: 2 });
+    fn the_first_seed_derives_from_the_commit() {
+        assert_eq!(seed_of("000001ff9a0c"), Some(511));
+        assert_eq!(seed_of("cee339a"), None);
     }
 }

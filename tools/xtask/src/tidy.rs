@@ -36,6 +36,17 @@ impl fmt::Display for Finding {
     }
 }
 
+/// `cargo xtask tidy`: prints the findings, and fails if there are any.
+pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
+    let findings = check(root)?;
+    for finding in &findings {
+        println!("{finding}");
+    }
+    anyhow::ensure!(findings.is_empty(), "{} findings of the house rules", findings.len());
+    println!("no findings");
+    Ok(())
+}
+
 /// All findings in the checkout at `root`, in order of file and line.
 pub(crate) fn check(root: &Path) -> anyhow::Result<Vec<Finding>> {
     let sources = source::tracked(root)?;

@@ -1,11 +1,10 @@
-//! Keeps the README honest: its ```` ```console ```` blocks are one tour, played from the first line to the last in one
-//! shell, and what the README says that a command prints is compared with what it prints; see [`pattern`] for what may
-//! vary. Blocks that shall not run are marked ```` ```sh ````.
+//! Tests the manual: runs the ```` ```console ```` blocks of a page from top to bottom in one shell, and compares each
+//! command's output with the page. [`pattern`] says what may vary. Blocks marked ```` ```sh ```` do not run.
 //!
-//! - `$ command` runs, in bash, in an empty folder with the programs on the `PATH` and the repository's `tools/` beside
-//!   it; `> ` continues a command. Folder and variables stay as they are from one command to the next.
-//! - A command succeeds, or its line ends with `# exits with N`. `<name>` in a command stands for what an output bound.
-//! - All other lines are output, standard error included. A command with no lines after it may print anything.
+//! - `$ command` runs in bash, in an empty folder with a link to the checkout's `tools/`, and with the programs on the
+//!   `PATH`. `> ` continues a command. The folder and variables last until the end of the page.
+//! - A command must succeed, unless its line ends with `# exits with N`. `<name>` is replaced by what an output bound.
+//! - All other lines are output, including standard error. A command with no lines after it may print anything.
 
 mod pattern;
 mod session;
@@ -15,64 +14,81 @@ use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
 
-use crate::demo;
+use crate::check::Outcome;
 use crate::keeper::Keeper;
+use crate::setup::Purpose;
+use crate::{command, demo, setup};
 use pattern::Bindings;
 use session::Session;
-
-const README: &str = "README.md";
 
 /// One command of the tour.
 #[derive(Debug, PartialEq, Eq)]
 struct Scene {
-    /// In the README, from 1.
+    /// In the page, from 1.
     line: usize,
     command: String,
     exit: i32,
     output: Vec<String>,
 }
 
-/// `cargo xtask readme`.
-pub(crate) fn run(root: &Path, built: Option<&Path>) -> anyhow::Result<()> {
-    play(root, &demo::programs(root, built)?)
-}
-
-/// Whether the README has a tour.
-pub(crate) fn is_there(root: &Path) -> bool {
-    std::fs::read_to_string(root.join(README)).is_ok_and(|text| text.lines().any(|line| line.trim() == "```console"))
-}
-
-/// Plays the tour with built programs.
-pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<()> {
-    let text = std::fs::read_to_string(root.join(README)).context("there is no README.md to follow")?;
-    let scenes = scenes(&text)?;
-    ensure!(
-        !scenes.is_empty(),
-        "README.md has no ```console block: nothing to follow"
-    );
-    let keeper = Keeper::new("tour", &programs.join("quipu"))?;
-    let played = follow(&scenes, root, programs, keeper.folder());
-    let ended = keeper.end(false);
-    played?;
-    ended?;
-    println!("README.md: {} commands print what it says", scenes.len());
+/// `cargo xtask manual`: tests the `chosen` pages, or all of them.
+pub(crate) fn run(root: &Path, chosen: &[String], built: Option<&Path>) -> anyhow::Result<()> {
+    if built.is_none() {
+        setup::prepare(root, Purpose::Tests, false)?;
+    }
+    let programs = demo::programs(root, built)?;
+    let all = pages(root)?;
+    for page in if chosen.is_empty() { &all } else { chosen } {
+        play(root, page, &programs)?.report(quipu_testkit::is_ci()).map(drop)?;
+    }
     Ok(())
 }
 
-fn follow(scenes: &[Scene], root: &Path, programs: &Path, folder: &Path) -> anyhow::Result<()> {
+/// The README and the pages under `docs/` that have commands to test.
+pub(crate) fn pages(root: &Path) -> anyhow::Result<Vec<String>> {
+    let has_commands = |text: String| text.lines().any(|line| line.trim() == "```console");
+    let mut files = command::git_files(root)?;
+    files.retain(|file| file == "README.md" || file.starts_with("docs/"));
+    files.retain(|file| std::fs::read_to_string(root.join(file)).is_ok_and(has_commands));
+    Ok(files)
+}
+
+/// Tests one page with built programs.
+pub(crate) fn play(root: &Path, page: &str, programs: &Path) -> anyhow::Result<Outcome> {
+    let text = std::fs::read_to_string(root.join(page)).with_context(|| format!("cannot read {page}"))?;
+    let scenes = scenes(page, &text)?;
+    ensure!(!scenes.is_empty(), "{page} has no ```console block: nothing to follow");
+    let keeper = Keeper::new("tour", &programs.join("quipu"))?;
+    let played = follow(page, &scenes, root, programs, keeper.folder());
+    let ended = keeper.end(false);
+    played?;
+    ended?;
+    println!("{page}: {} commands print what it says", scenes.len());
+    let needs_browser = scenes.iter().any(|scene| scene.command.starts_with("xdg-open"));
+    if needs_browser && command::answer("chromium", ["--version"]).is_none() {
+        return Ok(Outcome::Skipped(
+            "chromium is not installed, so the explorer was not opened",
+        ));
+    }
+    Ok(Outcome::Passed)
+}
+
+fn follow(page: &str, scenes: &[Scene], root: &Path, programs: &Path, folder: &Path) -> anyhow::Result<()> {
     let session = Session::new(root, programs, folder)?;
     let mut bound = Bindings::new();
     for scene in scenes {
         let command = pattern::filled(&scene.command, &bound);
         println!("$ {command}");
         let started = Instant::now();
-        let (exit, output) = session.run(&command)?;
+        let (exit, output) = session
+            .run(&command)
+            .map_err(|error| anyhow::anyhow!("{page}: {error:#}"))?;
         print!("{output}");
         let actual: Vec<&str> = output.lines().collect();
         let (line, exit_said) = (scene.line, scene.exit);
         ensure!(
             exit == exit_said,
-            "{README}:{line}: exits with {exit}, but the README says {exit_said}"
+            "{page}:{line}: exits with {exit}, but the page says {exit_said}"
         );
         if !scene.output.is_empty() {
             bound = pattern::matched(&scene.output, &actual, &bound).map_err(|matched| {
@@ -80,7 +96,7 @@ fn follow(scenes: &[Scene], root: &Path, programs: &Path, folder: &Path) -> anyh
                 let after = line
                     .saturating_add(scene.command.lines().count())
                     .saturating_add(matched);
-                anyhow::anyhow!("{README}:{after}: the command above prints something else than: {said}")
+                anyhow::anyhow!("{page}:{after}: the command above prints something else than: {said}")
             })?;
         }
         println!("    ({} ms)", started.elapsed().as_millis());
@@ -89,7 +105,7 @@ fn follow(scenes: &[Scene], root: &Path, programs: &Path, folder: &Path) -> anyh
 }
 
 /// The commands of all console blocks, in order.
-fn scenes(text: &str) -> anyhow::Result<Vec<Scene>> {
+fn scenes(page: &str, text: &str) -> anyhow::Result<Vec<Scene>> {
     let mut scenes: Vec<Scene> = Vec::new();
     let (mut inside, mut first, mut continues) = (false, 0_usize, false);
     for (index, line) in text.lines().enumerate() {
@@ -108,7 +124,7 @@ fn scenes(text: &str) -> anyhow::Result<Vec<Scene>> {
             continues = true;
         } else if inside {
             let Some(scene) = scenes.get_mut(first..).and_then(<[Scene]>::last_mut) else {
-                bail!("{README}:{number}: output before the first command of a block");
+                bail!("{page}:{number}: output before the first command of a block");
             };
             match line.strip_prefix("> ").filter(|_| continues) {
                 Some(rest) => {
@@ -142,6 +158,8 @@ fn said_exit(command: &str) -> anyhow::Result<i32> {
 mod tests {
     use super::*;
 
+    const README: &str = "README.md";
+
     #[test]
     fn console_blocks_are_scenes() {
         let text =
@@ -156,9 +174,9 @@ mod tests {
             scene(6, "one \\\ntwo", 0, &["out", "", "more"]),
             scene(11, "three  # exits with 3", 3, &[]),
         ];
-        assert_eq!(scenes(text).unwrap(), expected);
-        assert!(scenes("```console\nout first\n```\n").is_err());
-        assert!(scenes("```console\n$ x # exits with pleasure\n```\n").is_err());
+        assert_eq!(scenes(README, text).unwrap(), expected);
+        assert!(scenes(README, "```console\nout first\n```\n").is_err());
+        assert!(scenes(README, "```console\n$ x # exits with pleasure\n```\n").is_err());
     }
 
     /// Plays a README in a checkout of its own.
@@ -167,7 +185,7 @@ mod tests {
         std::fs::create_dir_all(root.path().join("tools"))?;
         std::fs::write(root.path().join("tools/data"), "from the repository\n")?;
         std::fs::write(root.path().join(README), text)?;
-        play(root.path(), root.path())
+        play(root.path(), README, root.path()).map(drop)
     }
 
     #[test]
@@ -187,7 +205,7 @@ mod tests {
             ),
             (
                 "```console\n$ false\n```\n",
-                "README.md:2: exits with 1, but the README says 0",
+                "README.md:2: exits with 1, but the page says 0",
             ),
             ("# no tour\n", "README.md has no ```console block: nothing to follow"),
             ("```console\n$ exit 1\n```\n", "README.md: the shell of the tour ended"),

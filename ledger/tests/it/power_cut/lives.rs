@@ -43,11 +43,7 @@ pub fn can_trace() -> bool {
         ),
         Err(error) => format!("strace is not installed ({error})"),
     };
-    assert!(
-        std::env::var_os("CI").is_none(),
-        "{why}; `cargo xtask setup` installs it as root, and a container needs the right to ptrace"
-    );
-    eprintln!("skipped: {why}");
+    quipu_testkit::skip(&format!("{why}; in a container, it needs the right to ptrace"));
     false
 }
 

@@ -22,6 +22,7 @@ mod trace;
 use std::collections::BTreeMap;
 
 use quipu_ledger::store::Executor;
+use quipu_testkit::number;
 
 use check::{Derived, Reference};
 use disk::Cut;
@@ -29,10 +30,6 @@ use images::{Boundary, Images};
 use lives::{End, Recording};
 use model::Model;
 use script::Script;
-
-fn number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap())
-}
 
 /// Every derived record after each height, from a store that nothing happens to; each height is compared with the naive
 /// model first.

@@ -8,8 +8,8 @@ use quipu_ledger::store::record::{Family, PromiseRecord, SignedRecord, VoteRecor
 use quipu_ledger::store::{Executor, LogChange, Store};
 
 use super::crash::{chain, number, tiny};
-use crate::model::Model;
 use super::{append, assert_equal, create};
+use crate::model::Model;
 
 #[test]
 fn a_copy_made_under_load_has_all_that_was_executed_and_nothing_in_parts() {

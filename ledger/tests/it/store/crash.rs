@@ -10,8 +10,8 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::store::{Executor, LogChange, OpenError, Store, StoreError, StoreOptions};
 
-use crate::model::{self, BlockPlan, Model, TransactionPlan};
 use super::{append, assert_equal, create};
+use crate::model::{self, BlockPlan, Model, TransactionPlan};
 
 const DIR: &str = "QUIPU_TEST_STORE";
 const BLOCKS: usize = 1_200;
@@ -198,7 +198,12 @@ fn a_failed_write_poisons_and_what_came_before_it_is_safe() {
     let output = Command::new("sh")
         .args(["-c", script, "sh"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--exact", "store::crash::child_whose_disk_is_full", "--ignored", "--nocapture"])
+        .args([
+            "--exact",
+            "store::crash::child_whose_disk_is_full",
+            "--ignored",
+            "--nocapture",
+        ])
         .env(DIR, dir.path())
         .output()
         .unwrap();

@@ -7,9 +7,9 @@ use quipu_ledger::block::{Block, HEADER_VERSION};
 use quipu_ledger::store::record::{self, Family};
 use quipu_ledger::store::{BlockDamage, Executor, LogChange, RecordDamage, Store, StoreError};
 
+use super::{append, create, open};
 use crate::model::{self, BlockPlan, TransactionPlan};
 use crate::network::{self, put};
-use super::{append, create, open};
 
 fn chain() -> Vec<Block> {
     chain_in(HEADER_VERSION)

@@ -9,9 +9,9 @@ use quipu_ledger::operation::{Condition, Namespace};
 use quipu_ledger::rules;
 use quipu_ledger::store::{Executor, Store, StoreError, Workers, record};
 
+use super::{append, assert_equal, create, open, small};
 use crate::model::{self, Model};
 use crate::network::{self, put};
-use super::{append, assert_equal, create, open, small};
 
 fn keys(model: &Model) -> Vec<(Namespace, Vec<u8>)> {
     let names = model.history.keys();

@@ -7,9 +7,9 @@ use quipu_ledger::rules::ChainTip;
 use quipu_ledger::store::record::{PromiseRecord, SignedRecord, VoteRecord};
 use quipu_ledger::store::{Executor, LogChange, Store, StoreError};
 
+use super::{append, create, open};
 use crate::model::{self, BlockPlan};
 use crate::network;
-use super::{append, create, open};
 
 /// A chain with an opening where `true` stands.
 fn chain(openings: &[bool]) -> Vec<Block> {

@@ -12,9 +12,9 @@ use quipu_ledger::operation::Namespace;
 use quipu_ledger::store::record::Family;
 use quipu_ledger::store::{Executor, LogChange, OpenError, Store, StoreError};
 
+use super::{append, create, open};
 use crate::model::{self, BlockPlan, TransactionPlan};
 use crate::network::put;
-use super::{append, create, open};
 
 fn chain() -> (quipu_ledger::membership::Membership, Vec<Block>) {
     let transaction = TransactionPlan::New {

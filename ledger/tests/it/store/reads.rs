@@ -5,9 +5,9 @@ use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::store::{Executor, Store};
 
+use super::{append, create};
 use crate::model::{self, BlockPlan, TransactionPlan};
 use crate::network::{delete, put};
-use super::{append, create};
 
 fn namespace(name: &str) -> Namespace {
     Namespace::new(name).unwrap()

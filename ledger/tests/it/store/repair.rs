@@ -13,9 +13,9 @@ use quipu_ledger::store::{BlockDamage, Executor, LogChange, OnDisk, Store, Store
 use rocksdb::DB;
 
 use super::damage::{change, raw};
+use super::{append, create, open};
 use crate::model::{self, BlockPlan, TransactionPlan};
 use crate::network::{self, put};
-use super::{append, create, open};
 
 /// A chain with bodies of `length` bytes and more.
 fn chain(length: usize) -> Vec<Block> {

@@ -12,8 +12,8 @@ use quipu_node::client::Client;
 use quipu_node::client_protocol::{Answer, Call};
 use rocksdb::DB;
 
-use crate::processes::Processes;
 use super::{runtime, write};
+use crate::processes::Processes;
 
 fn raw(dir: &Path) -> DB {
     let families = Family::ALL.map(Family::name);

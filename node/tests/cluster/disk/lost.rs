@@ -16,8 +16,8 @@ use quipu_node::inspect::{Finding, Inspector};
 use quipu_node::{config, watermark};
 
 use super::damage::change;
-use crate::processes::{Processes, put};
 use super::{copy_directory, runtime, write};
+use crate::processes::{Processes, put};
 
 /// Starts a node that is to refuse; one that does not is ended, so that the test fails and does not wait.
 fn run(dir: &Path) -> Output {

@@ -10,8 +10,8 @@ use quipu_node::client::Client;
 use quipu_node::client_protocol::{Answer, NodeStatus, Unavailable};
 use quipu_node::config::ConfigFile;
 
-use crate::processes::{Processes, put};
 use super::{runtime, write};
+use crate::processes::{Processes, put};
 
 const MIB: u64 = 1024 * 1024;
 const FLOOR_MIB: u64 = 24;
@@ -39,7 +39,7 @@ impl Disks {
         if mounted {
             self.0.borrow_mut().push(dir.to_owned());
         } else {
-            println!("NOT TESTED: a file system cannot be mounted here; run this as root");
+            quipu_testkit::skip("cannot mount a small file system; that needs root");
         }
         mounted
     }

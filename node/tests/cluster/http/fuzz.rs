@@ -20,9 +20,11 @@ fn every_answer_is_one_that_the_description_has() {
         python.args(["-m", "schemathesis.cli"]).args(words);
         python.output().unwrap()
     };
-    if !python(&["--version"]).status.success() {
-        println!("not tested: there is no schemathesis; `cargo xtask setup` installs it");
-        return;
+    let version = Command::new("python3")
+        .args(["-m", "schemathesis.cli", "--version"])
+        .output();
+    if !version.is_ok_and(|output| output.status.success()) {
+        return quipu_testkit::skip("no Python with schemathesis");
     }
     let served = Served::start(1, |http| http.requests_per_second = 0);
     let known = served.put("key", "value");

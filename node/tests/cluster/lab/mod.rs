@@ -2,7 +2,7 @@
 //!
 //! The nodes' datagrams pass through a [`switch::Switch`] in this process. Where namespaces are not permitted (or
 //! `QUIPU_LAB_LOOPBACK` is set) the nodes share the loopback, with the same faults between them. Where libfaketime is
-//! not installed clocks are left alone, which is said loudly.
+//! not installed clocks are left alone, and the test counts as skipped.
 //! Leaves which fault when to `nemesis`, and what clients do to `load`.
 #![allow(dead_code, reason = "each test takes what it needs")]
 
@@ -84,7 +84,7 @@ impl Lab {
         let ground = ground(nodes, sites);
         let (clocks, library) = Clocks::find(nodes).unzip();
         if clocks.is_none() {
-            println!("!! NOT TESTED: libfaketime is not installed (Debian: libfaketime), so no wrong clocks");
+            quipu_testkit::skip("libfaketime is not installed, so no clock is set wrong");
         }
         let switch = Switch::start(ground.clone(), nodes, seed);
         let homes = (0..nodes).map(|node| match &ground {

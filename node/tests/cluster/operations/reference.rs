@@ -1,6 +1,6 @@
 //! The references in `docs/` say what the code does: each is written from the code, and compared with the file here.
 //!
-//! After a change: `cargo test -p quipu-node --release --test cluster reference -- --ignored` writes them anew.
+//! After a change: `cargo test -p quipu-node --release --test cluster reference -- --ignored` regenerates them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -127,10 +127,10 @@ fn configuration() -> String {
     let file = known.remove("ConfigFile").unwrap();
     let config = init::usual("0.0.0.0:7400".parse().unwrap());
     let defaults: toml::Table = toml::from_str(&config.to_toml()).unwrap();
-    let mut page = "# `node.toml`\n\nThe configuration of a node, in its directory. `quipu-node init` writes one with \
-                    the defaults that stand here, `quipu-node config check\n--dir DIR` reads one without starting \
-                    anything, and names what is wrong. A field that is left away has its default; one that is\nnot \
-                    known here is an error. Changes count from the next start on.\n\n"
+    let mut page = "# `node.toml`\n\nThe configuration file in a node's directory. `quipu-node init` writes it with \
+                    the defaults below.\n`quipu-node config check --dir DIR` validates it without starting the node. \
+                    An omitted field takes its default, and an\nunknown field is an error. Changes take effect at the \
+                    next start. This page is generated from the code.\n\n"
         .to_owned();
     let whole = Section {
         path: String::new(),
@@ -142,9 +142,10 @@ fn configuration() -> String {
 }
 
 fn metrics() -> String {
-    let mut page = "# Metrics\n\nWhat a node tells at `/metrics` of its operations address (`[operations]` in \
-                    `node.toml`), as OpenMetrics. Counters begin at 0 with\nthe process. A node that still starts has \
-                    those of its process only.\n\n| metric | type | labels | meaning |\n| --- | --- | --- | --- |\n"
+    let mut page = "# Metrics\n\nA node serves these in OpenMetrics format at `/metrics` on its operations address \
+                    (`[operations]` in `node.toml`).\nCounters start at 0 with the process. While a node is starting, \
+                    it serves only the process metrics. This page is\ngenerated from the code.\n\n\
+                    | metric | type | labels | meaning |\n| --- | --- | --- | --- |\n"
         .to_owned();
     for metric in CATALOGUE {
         let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
@@ -156,7 +157,7 @@ fn metrics() -> String {
 
 #[test]
 fn the_references_say_what_the_code_does() {
-    let advice = "write them anew: cargo test -p quipu-node --release --test cluster reference -- --ignored";
+    let advice = "regenerate them: cargo test -p quipu-node --release --test cluster reference -- --ignored";
     assert!(
         read("docs/configuration.md") == configuration(),
         "docs/configuration.md is behind the code; {advice}"

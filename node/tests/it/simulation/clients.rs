@@ -15,8 +15,8 @@ use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_node::client_protocol::{Answer, Rejection};
 
-use crate::founding::{BEGIN_MS, Founding, slot_of};
 use super::record::{Record, violation};
+use crate::founding::{BEGIN_MS, Founding, slot_of};
 
 /// How long a call may wait in a network in which nothing goes wrong.
 const PATIENCE_MS: u64 = 4_000;

@@ -47,10 +47,10 @@ mod threads;
 
 use super::clients::{Clients, block_of};
 use super::derived::Derived;
-use crate::founding::{BEGIN_MS, Founding, slot_of};
 use super::image::{Image, Write, place};
 use super::record::violation;
 use super::worker::Worker;
+use crate::founding::{BEGIN_MS, Founding, slot_of};
 
 /// Of the administrator's key, as `founding` draws it.
 const ADMINISTRATOR: [u8; 32] = [201; 32];

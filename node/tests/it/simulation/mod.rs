@@ -19,12 +19,9 @@ use fleet::run_seeds;
 use network::{Outcome, simulate_for};
 use quipu_consensus::simulator::coverage::Sight;
 use quipu_consensus::simulator::run::Options;
+use quipu_testkit::{by_tier, first_seed, number};
 
-fn number(name: &str, otherwise: u64) -> u64 {
-    std::env::var(name).map_or(otherwise, |text| text.parse().expect("a number"))
-}
-
-/// How many seeds each change is tested with, and from how many on every fault must have struck.
+/// Seeds of the full tier. With at least this many, every fault must have struck.
 const SEEDS: u64 = 200;
 
 /// Clients do not fill a window with one block here, two blocks in one place take a liar, and whoever loses its vote
@@ -41,7 +38,7 @@ fn simulate(seed: u64, trace: bool) -> Outcome {
 /// Regression: these seeds also cover a leader that was blamed for blocks of a term that had ended.
 #[test]
 fn no_seed_breaks_an_invariant() {
-    let (first, count) = (number("QUIPU_FIRST_SEED", 1), number("QUIPU_SEEDS", SEEDS));
+    let (first, count) = (first_seed(), number("QUIPU_SEEDS", by_tier(16, SEEDS)));
     let (refusals, compared) = (AtomicU64::new(0), AtomicU64::new(0));
     let run = |seed| {
         let outcome = simulate(seed, false);

@@ -13,8 +13,8 @@ use quipu_consensus::simulator::run::{Options, Report, run};
 use quipu_node::limits::{ENGINE_SETTINGS, REMEMBERED_BLOCKS};
 
 use super::clients::Clients;
-use crate::founding::{Founding, slot_of};
 use super::host::{Dose, Host, Setup, text_of};
+use crate::founding::{Founding, slot_of};
 
 /// What came of a run.
 pub(crate) struct Outcome {

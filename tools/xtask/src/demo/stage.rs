@@ -63,13 +63,14 @@ impl Stage {
         ]
     }
 
-    /// What a user types before the commands.
-    pub(super) fn show_environment(&self) {
-        let programs = self.quipu.parent().unwrap_or(Path::new("."));
-        println!("$ export PATH={}:$PATH", programs.display());
-        for (name, value) in self.variables() {
-            println!("$ export {name}={value}");
-        }
+    /// The shell lines that a user needs before the commands.
+    pub(super) fn exports(&self) -> Vec<String> {
+        let programs = self.quipu.parent().unwrap_or(Path::new(".")).to_string_lossy();
+        let path = format!("export PATH={}:\"$PATH\"", command::quoted(&programs));
+        let others = self
+            .variables()
+            .map(|(name, value)| format!("export {name}={}", command::quoted(&value)));
+        std::iter::once(path).chain(others).collect()
     }
 
     fn quipu(&self, arguments: &[&str]) -> Command {

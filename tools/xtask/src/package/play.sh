@@ -72,12 +72,14 @@ while read -r command; do
     nodes="$nodes $!"
 done <commands
 wait_for quipu --network trial tx put greeting hello
+quipu --network trial tx import /records.ndjson --key package
 quipu --network trial top --once
 # shellcheck disable=SC2086
 kill $nodes
 # shellcheck disable=SC2086
 wait $nodes
-say "a network as in the compose file took a transaction"
+quipu verify "$node" --genesis trial/genesis.toml
+say "a network as in the compose file imported real data, and a copy verifies"
 
 dpkg --remove quipu
 test -s /var/lib/quipu/node.key

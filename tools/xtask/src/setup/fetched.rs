@@ -8,10 +8,16 @@ use crate::command;
 
 /// Earlier ones do not read our manifests.
 const CARGO_DEB: &str = "cargo-deb@3.8.0";
+const CARGO_DENY: &str = "cargo-deny@0.19.0";
 
 /// `cargo deb`, which makes the package.
 pub(crate) fn cargo_deb(target: &Path) -> Option<PathBuf> {
-    find("cargo-deb", &compiled(target).join("bin"))
+    find("cargo-deb", &target.join("cargo-deb/bin"))
+}
+
+/// `cargo deny`, which checks licences and sources.
+pub(crate) fn cargo_deny(target: &Path) -> Option<PathBuf> {
+    find("cargo-deny", &target.join("cargo-deny/bin"))
 }
 
 /// Prometheus itself.
@@ -31,28 +37,47 @@ fn find(name: &str, folder: &Path) -> Option<PathBuf> {
         .find(|program| command::answer(&program.display().to_string(), ["--version"]).is_some())
 }
 
-/// Compiles it, without what needs more than a Rust compiler.
 pub(super) fn install_cargo_deb(target: &Path) {
-    let mut cargo = command::cargo(target, &[]);
+    // It is of use only on Debian and its relatives.
+    if command::answer("dpkg", ["--version"]).is_some() {
+        compile(CARGO_DEB, &target.join("cargo-deb"));
+    }
+}
+
+/// Takes conda-forge's build if micromamba is installed, because compiling takes minutes.
+pub(super) fn install_cargo_deny(target: &Path) {
+    let folder = target.join("cargo-deny");
+    let mut conda = Command::new("micromamba");
+    conda.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
+    conda.arg(&folder).arg(CARGO_DENY.replace('@', "="));
+    if command::answer("micromamba", ["--version"]).is_none() || !super::announced(&mut conda) {
+        compile(CARGO_DENY, &folder);
+    }
+}
+
+/// Installs a Rust program into `folder`. It is not optimised, because it runs for less time than that would take.
+fn compile(package: &str, folder: &Path) {
+    let mut cargo = command::cargo(&std::env::temp_dir(), &[]);
     cargo.args([
         "install",
         "--quiet",
         "--locked",
         "--no-default-features",
-        CARGO_DEB,
+        package,
         "--root",
     ]);
-    // Not among what is compiled of ours. It has little to do: what makes it faster costs more than it brings.
-    cargo.arg(compiled(target)).env_remove("CARGO_TARGET_DIR");
-    cargo.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0");
-    super::announced(&mut cargo);
+    cargo.arg(folder).env_remove("CARGO_TARGET_DIR");
+    super::announced(cargo.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"));
 }
 
 /// Takes Debian's package apart instead of installing it: installed, it would run a server.
 pub(super) fn install_prometheus(target: &Path) {
     let folder = unpacked(target);
-    if std::fs::create_dir_all(&folder).is_err() {
+    if command::answer("apt-get", ["--version"]).is_none() || std::fs::create_dir_all(&folder).is_err() {
         return;
+    }
+    if super::apt_is_ours() {
+        super::apt(&["update", "-qq"]);
     }
     let script = "apt-get download -qq prometheus && dpkg-deb --extract prometheus_*.deb . && rm prometheus_*.deb";
     super::announced(
@@ -61,10 +86,6 @@ pub(super) fn install_prometheus(target: &Path) {
             .current_dir(folder)
             .stderr(Stdio::null()),
     );
-}
-
-fn compiled(target: &Path) -> PathBuf {
-    target.join("cargo-deb")
 }
 
 fn unpacked(target: &Path) -> PathBuf {

@@ -3,7 +3,6 @@
 //! that a plain `cargo build` and `cargo xtask` work in the same one wherever possible.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use super::Environment;
 use crate::command;
@@ -11,7 +10,7 @@ use crate::command;
 const WHEEL: &str = "libclang==18.1.1";
 
 /// Folders where bindgen looks without being told, `*` for one name.
-const USUAL: [&str; 10] = [
+const USUAL: [&str; 7] = [
     "/usr/lib/llvm-*/lib",
     "/usr/lib/*-linux-gnu",
     "/usr/lib64",
@@ -19,18 +18,14 @@ const USUAL: [&str; 10] = [
     "/usr/lib",
     "/usr/local/lib",
     "/usr/local/llvm*/lib",
-    "/usr/local/opt/llvm*/lib",
-    "/Library/Developer/CommandLineTools/usr/lib",
-    "/Applications/Xcode.app/Contents/Developer/Toolchains/XcodeDefault.xctoolchain/usr/lib",
 ];
 
 /// Where the compiler's own headers stand when they are installed.
-const HEADERS: [&str; 5] = [
+const HEADERS: [&str; 4] = [
     "/usr/lib/llvm-*/lib/clang/*/include",
     "/usr/lib/clang/*/include",
     "/usr/lib64/clang/*/include",
     "/usr/local/llvm*/lib/clang/*/include",
-    "/Library/Developer/CommandLineTools/usr/lib/clang/*/include",
 ];
 
 /// Where libclang is and who led there.
@@ -69,13 +64,7 @@ pub(super) fn environment(target: &Path) -> Environment {
 
 /// Lays the wheel into the target folder.
 pub(super) fn install_wheel(target: &Path) {
-    let mut pip = Command::new("python3");
-    pip.args(["-m", "pip", "install", "--quiet", "--no-deps", "--upgrade", "--target"]);
-    pip.arg(wheel(target))
-        .arg(WHEEL)
-        .stdin(Stdio::null())
-        .env("PIP_ROOT_USER_ACTION", "ignore");
-    super::announced(&mut pip);
+    super::pip_install(&wheel(target), &[WHEEL]);
 }
 
 fn place(target: &Path) -> Option<Place> {

@@ -1,20 +1,24 @@
-//! Keeps what tests need that run Python 3.11: two packages for `tools/verifiers/verify.py`, and schemathesis, which
-//! tries the HTTP API; those of the system, or else laid into cargo's target folder. Invariant: nothing is installed
-//! where other programs would see it.
+//! Finds or installs the Python packages that the tests and linters need. They go into the target folder, so other
+//! programs never see them.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use super::Environment;
 use crate::command;
 
-const PACKAGES: [&str; 3] = ["blake3==1.0.12", "cryptography==48.0.0", "schemathesis==4.32.5"];
+const PACKAGES: [&str; 5] = [
+    "blake3==1.0.12",
+    "cryptography==48.0.0",
+    "schemathesis==4.32.5",
+    "ruff==0.17.8",
+    "mypy==2.5.0",
+];
 
 /// Says where blake3 was found, if the rest is there, too. An argument is one more folder with packages.
 const LOOK: &str = "import sys; sys.path.extend(sys.argv[1:])
 import tomllib, cryptography, blake3, importlib.util as known
-print(blake3.__file__ if known.find_spec('schemathesis') else sys.exit('there is no schemathesis'))";
+print(blake3.__file__ if all(map(known.find_spec, ['schemathesis', 'ruff', 'mypy'])) else sys.exit(1))";
 
 /// Where the packages are, for people.
 pub(super) fn found(target: &Path) -> Option<String> {
@@ -39,13 +43,7 @@ pub(super) fn environment(target: &Path) -> Environment {
 
 /// Lays the packages into the target folder.
 pub(super) fn install(target: &Path) {
-    let mut pip = Command::new("python3");
-    pip.args(["-m", "pip", "install", "--quiet", "--upgrade", "--target"]);
-    pip.arg(packages(target))
-        .args(PACKAGES)
-        .stdin(Stdio::null())
-        .env("PIP_ROOT_USER_ACTION", "ignore");
-    super::announced(&mut pip);
+    super::pip_install(&packages(target), &PACKAGES);
 }
 
 fn look(packages: Option<&Path>) -> Option<String> {

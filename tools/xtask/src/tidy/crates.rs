@@ -12,9 +12,11 @@ use super::source::Source;
 use super::{Finding, read, text};
 
 const ALLOWED: &str = "tools/xtask/allowed-dependencies.txt";
+/// The tests of every crate may use it.
+const TESTKIT: &str = "quipu-testkit";
 
 /// Who may use whom: a crate, what it uses, what its tests use besides.
-const ARROWS: [(&str, &[&str], &[&str]); 7] = [
+const ARROWS: [(&str, &[&str], &[&str]); 8] = [
     ("quipu-crypto", &[], &[]),
     ("quipu-ledger", &["quipu-crypto"], &[]),
     ("quipu-consensus", &["quipu-crypto"], &["quipu-ledger"]),
@@ -35,7 +37,8 @@ const ARROWS: [(&str, &[&str], &[&str]); 7] = [
         ],
         &[],
     ),
-    ("xtask", &[], &[]),
+    (TESTKIT, &[], &[]),
+    ("xtask", &[TESTKIT], &[]),
 ];
 
 /// A crate of the house, as far as the rules look at it.
@@ -125,7 +128,7 @@ fn arrows(house: &Crate) -> Vec<Finding> {
     };
     for dependency in house.dependencies.iter().filter(|dependency| dependency.is_ours) {
         let name = dependency.name.as_str();
-        let may = uses.contains(&name) || dependency.is_for_tests && tests_use.contains(&name);
+        let may = uses.contains(&name) || dependency.is_for_tests && (tests_use.contains(&name) || name == TESTKIT);
         if !may {
             let what = format!("`{}` must not use `{name}`", house.name);
             findings.extend(finding(line_of(&house.manifest, name), Rule::Arrow, what));

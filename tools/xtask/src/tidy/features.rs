@@ -1,5 +1,7 @@
-//! Keeps the rule that programs and tests share one build of every dependency: a feature that only tests ask for has
-//! cargo compile the dependency again, and after it everything that stands on it, up to the programs.
+//! Checks that every dependency is built with one set of features, and so is compiled once.
+//!
+//! A feature that only tests ask for makes cargo compile the dependency again, and everything above it. So does a
+//! feature that only `quipu` asks for, because `cargo install` builds the two programs one after the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -19,26 +21,32 @@ const EDGES: [(&str, &str); 2] = [
     ("normal,no-proc-macro", "normal,dev,no-proc-macro"),
 ];
 
-/// What the tests of the checkout have compiled a second time.
+/// Finds the dependencies that the tests, or an install of both programs, would compile a second time.
 pub(super) fn check(root: &Path) -> anyhow::Result<Vec<Finding>> {
     let manifest = Source::new("Cargo.toml", &read(root, "Cargo.toml")?);
     let mut again = BTreeMap::new();
     for (programs, with_tests) in EDGES {
-        let (programs, with_tests) = (built(root, programs)?, built(root, with_tests)?);
-        again.append(&mut built_twice(&programs, &with_tests));
+        let pairs = [
+            ("the tests", ("--workspace", programs), ("--workspace", with_tests)),
+            ("an install", ("-pquipu-node", programs), ("-pquipu-tools", programs)),
+        ];
+        for (who, first, second) in pairs {
+            let twice = built_twice(&built(root, first)?, &built(root, second)?);
+            again.extend(twice.into_iter().map(|(package, more)| ((who, package), more)));
+        }
     }
-    let findings = again.into_iter().filter_map(|(package, more)| {
+    let findings = again.into_iter().filter_map(|((who, package), more)| {
         let name = package.split(' ').next().unwrap_or_default();
-        let what = format!("tests compile `{package}` again, with {more}");
+        let what = format!("{who} would compile `{package}` again, with {more}");
         manifest.finding(line_of(&manifest, name), Rule::Features, what)
     });
     Ok(findings.collect())
 }
 
 /// Every package with its version and features, a line each. What cargo has to fetch for it, it says itself.
-fn built(root: &Path, edges: &str) -> anyhow::Result<String> {
+fn built(root: &Path, (packages, edges): (&str, &str)) -> anyhow::Result<String> {
     let mut tree = command::cargo(root, &[]);
-    tree.args(["tree", "--locked", "--workspace", "--edges", edges])
+    tree.args(["tree", "--locked", packages, "--edges", edges])
         .args(["--prefix", "none", "--format", "{p}|{f}|"])
         .stderr(Stdio::inherit());
     let output = tree.output().context("cannot start `cargo tree`")?;

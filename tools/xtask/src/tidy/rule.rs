@@ -58,7 +58,7 @@ impl Rule {
             Rule::LineLength => "break the line, or say it shorter",
             Rule::FunctionLength => "give a part of it a name of its own",
             Rule::FileLength => "split it by subject, not by size",
-            Rule::Opening => "open with `//!`: what it keeps, its invariants, what it leaves to others, in ten lines",
+            Rule::Opening => "open with a `//!` comment of at most ten lines that says what the file does",
             Rule::Name => "name what it keeps",
             Rule::Unfinished => "finish it, or file an issue and say what is missing as a fact",
             Rule::Unwrap => "return a typed error, or `expect` the invariant that makes it impossible",

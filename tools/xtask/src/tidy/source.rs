@@ -3,8 +3,6 @@
 
 use std::path::Path;
 
-use anyhow::{Context, bail};
-
 use super::Finding;
 use super::rule::Rule;
 use crate::command;
@@ -95,32 +93,11 @@ fn excuses(line: &str, rule: Rule) -> bool {
 
 /// Every text file that git knows or would take.
 pub(super) fn tracked(root: &Path) -> anyhow::Result<Vec<Source>> {
-    let folder = root.to_str().context("the path of the checkout is text")?;
-    let arguments = [
-        "-C",
-        folder,
-        "ls-files",
-        "-z",
-        "--cached",
-        "--others",
-        "--exclude-standard",
-        "--deduplicate",
-    ];
-    let Some(list) = command::answer("git", arguments) else {
-        bail!("the house rules need the list of files from `git ls-files`, which fails here");
-    };
     let mut sources = Vec::new();
-    for path in list.split('\0').filter(|path| !path.is_empty()) {
-        let file = root.join(path);
-        if !file.is_file() {
-            continue; // deleted, and not yet committed
-        }
+    for path in command::git_files(root)? {
         // What is not text, no rule reads.
-        if let Ok(text) = String::from_utf8(std::fs::read(file)?) {
-            sources.push(Source {
-                path: path.to_owned(),
-                text,
-            });
+        if let Ok(text) = String::from_utf8(std::fs::read(root.join(&path))?) {
+            sources.push(Source { path, text });
         }
     }
     Ok(sources)

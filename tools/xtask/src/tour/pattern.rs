@@ -1,4 +1,4 @@
-//! Keeps how an output in the README is compared with a real one, where ids, times and heights vary:
+//! Compares an output in the manual with a real one, where ids, times and heights vary:
 //!
 //! - a line `...` stands for any number of lines, `...` inside of a line for any text;
 //! - `<name>` (lower case, digits, `-`, `_`) stands for one run of anything but spaces. The same name stands for the

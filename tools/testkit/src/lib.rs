@@ -1,0 +1,60 @@
+//! What the tests of all crates share with `cargo xtask test`: the tier, the first seed, and the list of skipped tests.
+//!
+//! Both tiers run the same tests. A test whose cost grows with a number (seeds, seconds, rounds) picks that number with
+//! [`by_tier`]. Tests that are started without `cargo xtask test` run at full depth, from seed 1.
+#![forbid(unsafe_code)]
+#![expect(clippy::panic, clippy::print_stdout, reason = "only tests call this")]
+
+use std::env;
+use std::fs::OpenOptions;
+use std::io::Write as _;
+
+/// Environment variable that selects the quick tier if it is set.
+pub const QUICK: &str = "QUIPU_TEST_QUICK";
+/// Environment variable with the first seed of seeded tests.
+pub const FIRST_SEED: &str = "QUIPU_FIRST_SEED";
+/// Environment variable that names the file in which [`skip`] records a line `TEST<tab>REASON`.
+pub const SKIPPED_FILE: &str = "QUIPU_TEST_SKIPPED_FILE";
+
+/// Returns `quick` in the quick tier, and `full` otherwise.
+pub fn by_tier<T>(quick: T, full: T) -> T {
+    if env::var_os(QUICK).is_some() { quick } else { full }
+}
+
+/// Returns the number in the environment variable `name`, or `default` if the variable is not set.
+///
+/// # Panics
+/// If the variable is not a number.
+pub fn number(name: &str, default: u64) -> u64 {
+    let Ok(text) = env::var(name) else { return default };
+    text.parse()
+        .unwrap_or_else(|_| panic!("{name} must be a whole number, but is {text:?}"))
+}
+
+/// Returns the seed with which a seeded test begins. The quick tier derives it from the commit.
+pub fn first_seed() -> u64 {
+    number(FIRST_SEED, 1)
+}
+
+/// Whether every check must run: true if the environment variable `CI` is set.
+pub fn is_ci() -> bool {
+    env::var_os("CI").is_some()
+}
+
+/// Reports that the calling test cannot run on this machine, wholly or in part. Call it from the test's own thread.
+///
+/// # Panics
+/// Under CI, where a check that is skipped once would be skipped every time.
+#[track_caller]
+pub fn skip(reason: &str) {
+    assert!(!is_ci(), "this test cannot run, which is an error under CI: {reason}");
+    println!("skipped: {reason}");
+    let Some(path) = env::var_os(SKIPPED_FILE) else { return };
+    let thread = std::thread::current();
+    // One write, so that the lines of concurrent tests do not mix.
+    let line = format!("{}\t{}\n", thread.name().unwrap_or("?"), reason.replace('\n', " "));
+    let file = OpenOptions::new().create(true).append(true).open(&path);
+    if let Err(error) = file.and_then(|mut file| file.write_all(line.as_bytes())) {
+        panic!("cannot record the skipped test in {}: {error}", path.display());
+    }
+}

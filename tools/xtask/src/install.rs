@@ -1,0 +1,68 @@
+//! Tests the README's install command: it installs the checkout's last commit from a git URL, compiles no package
+//! twice, and the installed programs run the tutorial outside the checkout.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+
+use crate::check::Outcome;
+use crate::{command, setup, tour};
+
+/// Runs the check. The build folder is kept inside the target folder, so later runs compile only our crates.
+pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Result<Outcome> {
+    let readme = std::fs::read_to_string(root.join("README.md"))?;
+    let line = readme.lines().find(|line| line.starts_with("cargo install "));
+    let line = line.context("README.md has no line that starts with `cargo install`")?;
+    let build = setup::target_directory(root)?.join("install");
+    std::fs::create_dir_all(&build)?;
+    let prefix = tempfile::tempdir()?;
+    println!("$ {line}");
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-c", line])
+        .current_dir(&build)
+        .envs(environment.iter().cloned());
+    shell.env("URL", format!("file://{}", root.display()));
+    shell
+        .env("CARGO_INSTALL_ROOT", prefix.path())
+        .env("CARGO_TERM_COLOR", "never");
+    let (installed, lines) = command::passed_on(shell.env_remove("CARGO_TARGET_DIR"))?;
+    ensure!(installed, "the install command failed; see above");
+    let twice = compiled_twice(&lines);
+    ensure!(twice.is_empty(), "both programs compiled: {}", twice.join(", "));
+    tour::play(root, "docs/tutorial.md", &prefix.path().join("bin"))
+}
+
+/// The packages that cargo compiled for the first program, and again for the second.
+fn compiled_twice(lines: &[String]) -> Vec<&str> {
+    let mut earlier = BTreeSet::new();
+    let mut twice = Vec::new();
+    for build in lines.split(|line| line.trim_start().starts_with("Finished ")) {
+        let compiled: BTreeSet<_> = build
+            .iter()
+            .filter_map(|line| line.trim().strip_prefix("Compiling "))
+            .collect();
+        twice.extend(compiled.intersection(&earlier));
+        earlier.extend(compiled);
+    }
+    twice
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_package_in_both_builds_is_found() {
+        let lines = [
+            " Compiling a v1",
+            " Compiling b v1",
+            " Finished `release`",
+            " Compiling b v1",
+            " Compiling a v2",
+        ];
+        assert_eq!(compiled_twice(&lines.map(str::to_owned)), ["b v1"]);
+    }
+}

@@ -1,0 +1,213 @@
+//! The list of programs and libraries that the build and the tests need, and how each is found and installed.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::{fetched, javascript, libclang, python};
+use crate::command;
+
+/// Installs something without root. Its argument is the target folder.
+type Install = fn(&Path);
+
+/// A program or library that something needs.
+pub(super) struct Need {
+    pub(super) name: &'static str,
+    pub(super) why: &'static str,
+    /// What to do if we cannot install it.
+    pub(super) advice: &'static str,
+    /// Returns its version or location. The argument is the target folder.
+    pub(super) find: fn(&Path) -> Option<String>,
+    /// Its Debian package, which is tried first.
+    pub(super) package: Option<&'static str>,
+    /// Another way to install it, with a description for the user.
+    pub(super) install: Option<(&'static str, Install)>,
+    /// If an optional need is missing, the checks that use it are skipped (or fail, under CI).
+    pub(super) optional: bool,
+}
+
+const FROM_PYPI: &str = "from PyPI into the target folder";
+
+pub(super) const BUILD: &[Need] = &[
+    Need {
+        name: "C++ compiler",
+        why: "RocksDB is compiled from source",
+        advice: "install g++ or clang++, so that `c++ --version` works",
+        find: |_| version("c++", &["--version"]),
+        package: Some("g++"),
+        install: None,
+        optional: false,
+    },
+    Need {
+        name: "libclang",
+        why: "bindgen reads RocksDB's headers with it",
+        advice: "install libclang (Debian: libclang-dev, Fedora: clang-devel, Arch: clang), or set LIBCLANG_PATH to \
+                 the folder that holds libclang.so",
+        find: libclang::found,
+        package: Some("libclang-dev"),
+        install: Some((FROM_PYPI, libclang::install_wheel)),
+        optional: false,
+    },
+];
+
+pub(super) const PACKAGE: &[Need] = &[
+    debian("dpkg-dev", "finds the libraries that the package depends on", |_| {
+        version("dpkg-shlibdeps", &["--version"])
+    }),
+    Need {
+        name: "cargo-deb",
+        why: "makes the Debian package",
+        advice: "cargo install --locked cargo-deb",
+        find: |target| location(fetched::cargo_deb(target)),
+        package: None,
+        install: Some(("from source into the target folder", fetched::install_cargo_deb)),
+        optional: true,
+    },
+];
+
+pub(super) const TESTS: &[Need] = &[
+    Need {
+        optional: false,
+        ..debian("openssl", "reads our key files in a test", |_| {
+            version("openssl", &["version"])
+        })
+    },
+    debian("curl", "runs the manual's HTTP examples", |_| {
+        version("curl", &["--version"])
+    }),
+    debian("strace", "simulates power cuts and disk errors", |_| {
+        version("strace", &["--version"])
+    }),
+    debian("iproute2", "puts nodes into network namespaces", |_| {
+        version("ip", &["-V"])
+    }),
+    debian("libfaketime", "gives nodes wrong clocks", |_| faketime()),
+    debian("qemu-user", "emulates old processors", |_| {
+        version("qemu-x86_64", &["--version"])
+    }),
+    debian("chromium", "tests the explorer", |_| {
+        version("chromium", &["--version"])
+    }),
+    debian("systemd", "checks the package's unit file", |_| {
+        version("systemd-analyze", &["--version"])
+    }),
+    Need {
+        name: "Python packages",
+        why: "the Python client, the independent verifier, API fuzzing and the Python linters need them",
+        advice: "install Python 3.11 or later, with pip",
+        find: python::found,
+        package: Some("python3-pip"),
+        install: Some((FROM_PYPI, python::install)),
+        optional: true,
+    },
+    Need {
+        name: "Node.js",
+        why: "runs the TypeScript client and the explorer's tests",
+        advice: "install Node.js 20 or later, with npm",
+        find: javascript::node,
+        package: None,
+        install: Some((FROM_PYPI, javascript::install_node)),
+        optional: true,
+    },
+    Need {
+        name: "npm packages",
+        why: "the TypeScript client, the explorer's tests and the JavaScript linters need them",
+        advice: "run `npm ci` in tools/clients/typescript, tools/tests/explorer and tools/lint",
+        find: javascript::packages,
+        package: None,
+        install: Some(("with `npm ci` into the checkout", javascript::install_packages)),
+        optional: true,
+    },
+    Need {
+        name: "rustfmt",
+        why: "checks the formatting",
+        advice: "rustup component add rustfmt",
+        find: |_| version("cargo", &["fmt", "--version"]),
+        package: None,
+        install: Some(("with rustup", |_| rustup_add("rustfmt"))),
+        optional: false,
+    },
+    Need {
+        name: "clippy",
+        why: "runs the Rust lints",
+        advice: "rustup component add clippy",
+        find: |_| version("cargo", &["clippy", "--version"]),
+        package: None,
+        install: Some(("with rustup", |_| rustup_add("clippy"))),
+        optional: false,
+    },
+    Need {
+        name: "cargo-nextest",
+        why: "runs tests in parallel; without it they run one at a time",
+        advice: "cargo install --locked cargo-nextest",
+        find: |_| version("cargo", &["nextest", "--version"]),
+        package: None,
+        install: None,
+        optional: true,
+    },
+    Need {
+        name: "cargo-deny",
+        why: "checks the licences and sources of dependencies",
+        advice: "cargo install --locked cargo-deny",
+        find: |target| location(fetched::cargo_deny(target)),
+        package: None,
+        install: Some(("into the target folder", fetched::install_cargo_deny)),
+        optional: true,
+    },
+    Need {
+        name: "prometheus",
+        why: "reads our metrics, alerts and dashboard in a test",
+        advice: "put prometheus and promtool on the PATH",
+        find: |target| location(fetched::promtool(target).and(fetched::prometheus(target))),
+        package: None,
+        install: Some((
+            "by unpacking Debian's package into the target folder",
+            fetched::install_prometheus,
+        )),
+        optional: true,
+    },
+];
+
+/// An optional need that only a system package provides.
+const fn debian(package: &'static str, why: &'static str, find: fn(&Path) -> Option<String>) -> Need {
+    Need {
+        name: package,
+        why,
+        advice: "install it with the system's package manager",
+        find,
+        package: Some(package),
+        install: None,
+        optional: true,
+    }
+}
+
+/// The first line that a program prints.
+fn version(program: &str, arguments: &[&str]) -> Option<String> {
+    command::answer(program, arguments)?.lines().next().map(str::to_owned)
+}
+
+fn location(program: Option<PathBuf>) -> Option<String> {
+    program.map(|path| path.display().to_string())
+}
+
+/// Looks where Debian puts it, as the tests do.
+fn faketime() -> Option<String> {
+    ["x86_64-linux-gnu", "aarch64-linux-gnu"]
+        .map(|machine| format!("/usr/lib/{machine}/faketime/libfaketimeMT.so.1"))
+        .into_iter()
+        .find(|path| Path::new(path).exists())
+}
+
+fn rustup_add(component: &str) {
+    super::announced(Command::new("rustup").args(["component", "add", component]));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_line_of_a_version_counts() {
+        assert_eq!(version("printf", &["g++ 12\nmore"]).as_deref(), Some("g++ 12"));
+        assert_eq!(version("printf", &[""]), None);
+    }
+}

@@ -1,0 +1,54 @@
+//! Installs `unity.sh`, the compiler wrapper that shortens the build of RocksDB.
+//!
+//! The wrapper is put on the `PATH` as `c++`, as ccache does it. Cargo does not track `PATH`, so a plain `cargo build`
+//! reuses what was built this way. Naming the wrapper in `CXX` would recompile RocksDB at every switch. To build
+//! without the wrapper, set `CXX=g++`.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+
+const SCRIPT: &str = include_str!("unity.sh");
+
+/// Writes the wrapper into the target folder, and returns the folder to put first on the `PATH`.
+pub(super) fn install(target: &Path) -> anyhow::Result<PathBuf> {
+    let folder = target.join("unity");
+    let wrapper = folder.join("c++");
+    if std::fs::read_to_string(&wrapper).ok().as_deref() != Some(SCRIPT) {
+        std::fs::create_dir_all(&folder)
+            .and_then(|()| std::fs::write(&wrapper, SCRIPT))
+            .and_then(|()| std::fs::set_permissions(&wrapper, std::fs::Permissions::from_mode(0o755)))
+            .with_context(|| format!("cannot write {}", wrapper.display()))?;
+    }
+    Ok(folder)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn every_listed_file_is_compiled_exactly_once_and_others_pass_through() {
+        let dir = tempfile::Builder::new().prefix("with space").tempdir().unwrap();
+        let folder = install(dir.path()).unwrap();
+        // Twice, as when the user has exported it too: the wrapper must not call itself endlessly.
+        let (_, path) = super::super::path_with(&[folder.clone(), folder]);
+        let run = |script: &str| {
+            let mut shell = Command::new("sh");
+            shell.args(["-ec", script]).env("PATH", &path).current_dir(dir.path());
+            assert!(shell.status().unwrap().success(), "{script}");
+        };
+        run("mkdir rocksdb; main='int main() { return 0'
+             for n in $(seq 23); do
+                 echo \"int f$n() { return $n; }\" >rocksdb/$n.cc; echo $n.cc >>rocksdb_lib_sources.txt
+                 echo \"int f$n();\" >>main.cc; main=\"$main + f$n()\"
+             done
+             echo \"$main - 276; }\" >>main.cc
+             for n in $(seq 23); do c++ -I rocksdb -o \"$PWD/$n.o\" -c rocksdb/$n.cc; done
+             c++ -o main.o -c main.cc; c++ -o main *.o; ./main");
+        run("nm 1.o | grep -q f20; nm 21.o | grep -q f23; test -z \"$(nm 2.o 2>/dev/null)\"");
+    }
+}
