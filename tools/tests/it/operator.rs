@@ -1,8 +1,7 @@
 //! What an operator looks at: `quipu top` and `quipu doctor`, on a live network and on one that is not well.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use crate::run::network::{Network, listed};
 use crate::run::text;
@@ -115,10 +114,17 @@ fn top_gives_the_terminal_back_when_a_key_ends_it() {
         .current_dir(network.dir());
     let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut keys = child.stdin.take().unwrap();
-    std::thread::sleep(Duration::from_secs(4));
+    let mut drawn = Vec::new();
+    while !String::from_utf8_lossy(&drawn).contains("leader") {
+        let mut more = [0; 4096];
+        let length = child.stdout.as_mut().unwrap().read(&mut more).unwrap();
+        assert!(length > 0, "top ended early: {}", String::from_utf8_lossy(&drawn));
+        drawn.extend(&more[..length]);
+    }
     keys.write_all(b"q").unwrap();
     let output = child.wait_with_output().unwrap();
-    let drawn = String::from_utf8_lossy(&output.stdout);
+    drawn.extend(output.stdout);
+    let drawn = String::from_utf8_lossy(&drawn);
     assert!(output.status.success(), "{drawn}");
     assert!(drawn.contains("node1") && drawn.contains("leader"), "{drawn}");
     let (enter, leave) = (drawn.find("\x1b[?1049h"), drawn.rfind("\x1b[?1049l"));

@@ -2,7 +2,6 @@
 //! scar that every copy shows. Real processes, and the command line as operators and administrators use it.
 
 use std::process::Command;
-use std::time::Duration;
 
 use crate::organisations::Network;
 use crate::run::text;
@@ -36,7 +35,7 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
 
     let written = std::thread::scope(|scope| {
         let load = scope.spawn(|| write(&network));
-        std::thread::sleep(Duration::from_secs(3));
+        network.until(&["get", "key50", "--proof"]);
         for name in ["acme", "bank"] {
             // A kill is all that another thread may do to them.
             network.running[name].kill();
