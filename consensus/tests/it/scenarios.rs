@@ -1,4 +1,4 @@
-//! The scenarios of section 9 of the specification, one text file each: its name says what must hold.
+//! Runs the scenarios of `docs/consensus.md`, "Scenarios". Each is a text file named after the required behaviour.
 //!
 //! `QUIPU_UPDATE=1` rewrites what followed each command; `expect` lines hold whatever is rewritten.
 //! `scenarios/INDEX.md` says where each scenario is shown, those that take clients, stores or connections in other
@@ -31,7 +31,7 @@ fn every_scenario_goes_as_its_transcript_says() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Every id of the specification's section 9.
+/// Every scenario code of `docs/consensus.md`, "Scenarios", as `INDEX.md` writes it.
 fn ids() -> BTreeSet<String> {
     let kinds = [
         ("V", 12, ""),

@@ -78,7 +78,7 @@ enum Forgery {
     Disorder,
     UnknownSigner,
     StrangersKey,
-    /// The mixture of scenario 76: one signature was made in an earlier term.
+    /// Scenario H-2: one signature was made in an earlier term.
     OneOfAnotherTerm,
 }
 

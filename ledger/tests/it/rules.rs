@@ -508,7 +508,7 @@ fn a_change_that_nobody_asked_for_is_refused() {
     );
 }
 
-/// Scenario 76 of the consensus notes: signatures of different terms over a block of an older term prove nothing.
+/// H-2 in `docs/consensus.md`: signatures from different terms over a block of an older term prove nothing.
 fn judged(view: u64, signed: &[u64], of: &ChainTip) -> bool {
     let header = of.header();
     let mut collected = certificate(header, Term(view), &[]);

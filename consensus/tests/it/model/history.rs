@@ -1,8 +1,8 @@
 //! Keeps what the network has promised so far, and says which invariant a step breaks.
 //!
 //! Invariant: the disks are believed, and what left a node; what an engine says of itself is only ever held against
-//! them. Numbers are those of the specification. Kept is only what must outlive the nodes' own memory: who led, what
-//! is final, who voted for whom.
+//! them. The codes are defined in `docs/consensus.md`, "Safety invariants". The history records only what must outlive
+//! the nodes' own memory: past leaders, committed blocks and votes.
 
 use quipu_consensus::message::Message;
 use quipu_consensus::quorum;

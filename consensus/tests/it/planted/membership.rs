@@ -30,7 +30,7 @@ mutants! {
     LeavesTooEarly, Ordinary 20, "I7", "m07_a_leader_that_is_removed_goes_last": {
         fn leaves(&self, _known: bool) -> bool { true }
     }
-    /// 76: signs blocks of earlier terms.
+    /// H-2: signs blocks of earlier terms.
     SignsOlderTerms, Ordinary 36, "I16", "h02_only_a_block_of_its_own_term_is_signed": {
         fn signs(&self, last: Option<(Term, BlockId)>, view: Term, block: BlockId, _stands_on_last: bool) -> bool {
             last.is_none_or(|(signed, id)| (view, block.height) > (signed, id.height))
