@@ -1,0 +1,78 @@
+//! Today's `quipu-node` processes, running on the node directories of a fixture.
+
+use std::fs::File;
+
+use crate::fixture::Fixture;
+use crate::json::number;
+use crate::run::daemon::Daemon;
+use crate::run::network::listed;
+use crate::run::text;
+use crate::wait;
+
+/// The nodes of every fixture.
+pub(crate) const NODES: [&str; 3] = ["node1", "node2", "node3"];
+
+/// Running nodes. Dropping the cluster kills them.
+pub(crate) struct Cluster<'a> {
+    fixture: &'a Fixture,
+    /// Each node's directory, relative to the fixture, and its process.
+    nodes: Vec<(String, Daemon)>,
+    /// Declared after `nodes`, so that the processes are gone before the lock is released.
+    addresses: File,
+}
+
+impl<'a> Cluster<'a> {
+    /// Starts the three nodes in `folder` (`stopped` or `killed`), and waits until they are ready.
+    pub(crate) fn start(fixture: &'a Fixture, folder: &str) -> Self {
+        let mut cluster = Self {
+            fixture,
+            nodes: Vec::new(),
+            addresses: fixture.lock_addresses(),
+        };
+        for name in NODES {
+            cluster.start_node(&format!("{folder}/{name}"));
+        }
+        cluster.wait_until_certified(1);
+        cluster
+    }
+
+    /// Starts one more node, without waiting for it.
+    pub(crate) fn start_node(&mut self, dir: &str) {
+        let daemon = Daemon::start(self.fixture.dir(), dir);
+        self.nodes.push((dir.to_owned(), daemon));
+    }
+
+    /// Kills the node that runs in `dir`.
+    pub(crate) fn kill_node(&mut self, dir: &str) {
+        self.nodes.retain(|(running, _)| running != dir);
+    }
+
+    /// Commits a new transaction, stops the nodes, and checks that every node's copy verifies and contains it.
+    ///
+    /// The transaction overwrites a value that the release stored, which is where the chain formats differ.
+    pub(crate) fn commit_and_verify(self) {
+        let fixture = self.fixture;
+        let put = fixture.json(&["tx", "put", "greeting", "hello today", "--wait", "certified"]);
+        assert_eq!(put["status"], "applied");
+        assert_eq!(fixture.json(&["get", "greeting", "--proof"])["value"], "hello today");
+        let height = number(&put["height"]);
+        self.wait_until_certified(height);
+
+        let (dirs, daemons): (Vec<String>, Vec<Daemon>) = self.nodes.into_iter().unzip();
+        std::thread::scope(|scope| {
+            for daemon in daemons {
+                scope.spawn(|| daemon.stop());
+            }
+        });
+        drop(self.addresses);
+        for dir in dirs {
+            let report = fixture.verify(&dir, &format!("{height}:{}", text(&put["block"])));
+            assert!(number(&report["executed"]) >= height, "{dir}: {report}");
+        }
+    }
+
+    /// Waits until every node of the current membership has executed and certified the block at `height`.
+    pub(crate) fn wait_until_certified(&self, height: u64) {
+        wait::until_certified_everywhere(height, || listed(&self.fixture.json(&["network", "status"])).clone());
+    }
+}

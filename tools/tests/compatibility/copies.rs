@@ -1,0 +1,45 @@
+//! Backups and exports written by a release: they verify, and a node restored from them joins the network.
+
+use crate::cluster::Cluster;
+use crate::fixture::{ADMINISTRATORS, Fixture, tip};
+use crate::run::daemon::free_address;
+
+test_each_fixture!(backup_restores_and_rejoins);
+test_each_fixture!(export_verifies_and_imports);
+
+fn backup_restores_and_rejoins(fixture: &Fixture) {
+    let recorded_tip = tip(&fixture.replay("backup")[0][0]);
+    restore(fixture, "backup", &recorded_tip);
+
+    let mut cluster = Cluster::start(fixture, "stopped");
+    let replace = ["node", "replace", "node1", "restored/node.pub.toml"];
+    fixture.json(&[&replace[..], &ADMINISTRATORS].concat());
+    cluster.kill_node("stopped/node1");
+    cluster.start_node("restored");
+    cluster.commit_and_verify();
+}
+
+fn export_verifies_and_imports(fixture: &Fixture) {
+    let recorded_tip = tip(&fixture.replay("export")[0][0]);
+    let imported = fixture.json(&[
+        "import",
+        "chain.export",
+        "--genesis",
+        "genesis.toml",
+        "--dir",
+        "imported",
+    ]);
+    assert_eq!(tip(&imported), recorded_tip);
+    let verified = fixture.json(&["backup", "verify", "imported", "--genesis", "genesis.toml"]);
+    assert_eq!(tip(&verified), recorded_tip);
+    restore(fixture, "imported", &recorded_tip);
+}
+
+/// Restores `backup` as the node directory `restored`, and checks that its chain ends at `expected_tip`.
+fn restore(fixture: &Fixture, backup: &str, expected_tip: &str) {
+    let address = free_address();
+    let restore = ["backup", "restore", backup, "restored", "--genesis", "genesis.toml"];
+    let node = ["--name", "node1", "--address", &address, "--listen", &address];
+    fixture.json(&[&restore[..], &node].concat());
+    assert_eq!(tip(&fixture.verify("restored", expected_tip)), expected_tip);
+}

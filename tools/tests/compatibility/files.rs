@@ -1,0 +1,86 @@
+//! Small files written by a release: genesis, keys, configuration, receipts, proofs, signed transactions and requests.
+
+use serde_json::json;
+
+use crate::cluster::{Cluster, NODES};
+use crate::fixture::{ADMINISTRATORS, Fixture, tip};
+use crate::json::number;
+use crate::run::daemon::daemon;
+use crate::run::text;
+
+test_each_fixture!(genesis_keys_and_configuration_are_read);
+test_each_fixture!(receipts_and_proofs_verify);
+test_each_fixture!(signed_transactions_and_requests_are_sent);
+test_each_fixture!(recovery_request_is_signed_and_applied);
+
+fn genesis_keys_and_configuration_are_read(fixture: &Fixture) {
+    let network = text(&fixture.replay("genesis")[0][0]["network"]);
+    fixture.replay("keys");
+    for name in NODES {
+        let dir = format!("stopped/{name}");
+        let checked = daemon(fixture.dir(), &["config", "check", "--dir", &dir]).expect(0);
+        assert!(checked.out.contains(&network), "{}", checked.out);
+    }
+    // The public files that organisations exchange before they found a network.
+    fixture.json(&[
+        "genesis",
+        "new",
+        "--name",
+        "another",
+        "--out",
+        "another.toml",
+        "acme.toml",
+        "bank.toml",
+    ]);
+    let organisation = ["genesis", "organisation", "city", "--administrator", "guest.key"];
+    let node = ["--node", "stopped/node1/node.pub.toml", "--out", "city.toml"];
+    fixture.json(&[&organisation[..], &node].concat());
+}
+
+fn receipts_and_proofs_verify(fixture: &Fixture) {
+    fixture.replay("receipts");
+    fixture.replay("proofs");
+}
+
+/// One test covers both kinds of file, because starting the nodes takes most of the time.
+fn signed_transactions_and_requests_are_sent(fixture: &Fixture) {
+    let cluster = Cluster::start(fixture, "stopped");
+    resubmit_transactions(fixture);
+    sign_and_send_request(fixture, &cluster);
+}
+
+/// A transaction is valid for 24 hours at most, so all of these have expired. Executed ones must still return their
+/// original result, and the one that was never sent must be rejected because of its expiry.
+fn resubmit_transactions(fixture: &Fixture) {
+    fixture.replay("signed");
+    let rejected = fixture.quipu(&["tx", "submit", "expired.signed"]).expect(6).json();
+    assert_eq!((&rejected["applied"], &rejected["failed"]), (&json!("0"), &json!("1")));
+    let shown = fixture.quipu(&["tx", "show", "expired.signed"]).expect(4);
+    assert_eq!(shown.json()["status"], "never");
+}
+
+/// The release signed the membership request for one organisation. Today's CLI adds the second approval.
+fn sign_and_send_request(fixture: &Fixture, cluster: &Cluster<'_>) {
+    let shown = &fixture.replay("membership-request")[0][0];
+    let signed = fixture.json(&["request", "sign", "membership.request", "--administrator", "bank.key"]);
+    assert_eq!(signed["approvals"], json!(["acme", "bank"]));
+    let sent = fixture.json(&["request", "send", "membership.request"]);
+    assert_eq!(sent["request"], shown["request"]);
+    // The node that admits the next transaction may not have executed the membership change yet.
+    cluster.wait_until_certified(number(&sent["height"]));
+    fixture.json(&["tx", "put", "by-guest", "hello", "--key", "guest.key"]);
+}
+
+fn recovery_request_is_signed_and_applied(fixture: &Fixture) {
+    fixture.replay("recovery-request");
+    fixture.json(&[&["request", "sign", "recovery.request"][..], &ADMINISTRATORS].concat());
+    let before = fixture.json(&["verify", "stopped/node3", "--genesis", "genesis.toml"]);
+    {
+        // `recover` refuses if the other nodes answer, so no other test may run them meanwhile.
+        let _addresses = fixture.lock_addresses();
+        let recover = ["recover", "--dir", "stopped/node3", "--signed", "recovery.request"];
+        daemon(fixture.dir(), &recover).expect(0);
+    }
+    let after = fixture.verify("stopped/node3", &tip(&before));
+    assert_eq!(after["recoveries"].as_array().unwrap().len(), 1, "{after}");
+}

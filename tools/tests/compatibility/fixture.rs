@@ -1,0 +1,110 @@
+//! A fixture archive unpacked into a temporary folder, and the replay of the commands recorded in it.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::json::{assert_compatible, parse_lines};
+use crate::run::{self, Said, text};
+
+/// The passphrase of `clerk.key`, as set in `make-fixtures.sh`.
+const PASSPHRASE: &str = "fixture passphrase";
+
+/// The options with which both organisations approve a request.
+pub(crate) const ADMINISTRATORS: [&str; 4] = ["--administrator", "acme.key", "--administrator", "bank.key"];
+
+/// A private copy of one archive. `make-fixtures.sh` lists its contents.
+pub(crate) struct Fixture {
+    dir: TempDir,
+    release: &'static str,
+    format: u8,
+}
+
+impl Fixture {
+    /// Unpacks the archive that `release` wrote in the given chain format.
+    pub(crate) fn unpack(release: &'static str, format: u8) -> Self {
+        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compatibility/fixtures");
+        let archive = fixtures.join(format!("{release}/format-{format}.tar.gz"));
+        let dir = tempfile::tempdir().unwrap();
+        run::said(Command::new("tar").arg("-xzf").arg(archive).current_dir(&dir)).expect(0);
+        let fixture = Self { dir, release, format };
+        let genesis = fixture.json(&["genesis", "show", "genesis.toml"]);
+        assert_eq!(genesis["format"], format.to_string());
+        fixture
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir().join(name)
+    }
+
+    /// Reserves the fixture's network addresses until the returned file is dropped.
+    ///
+    /// The addresses are fixed in the signed genesis, so all copies of one archive share them. A file lock, unlike a
+    /// mutex, also excludes other test processes on this machine.
+    pub(crate) fn lock_addresses(&self) -> File {
+        let name = format!("quipu-fixture-{}-format-{}.lock", self.release, self.format);
+        let path = std::env::temp_dir().join(name);
+        // If another user created the file, it can only be opened for reading. That is enough to lock it.
+        let file = File::create_new(&path).or_else(|_| File::open(&path)).unwrap();
+        file.lock().unwrap();
+        file
+    }
+
+    /// Runs today's `quipu` in the fixture's folder, with JSON output and the member `client` as the default identity.
+    pub(crate) fn quipu(&self, arguments: &[&str]) -> Said {
+        let mut command = run::command(self.dir(), &[&["--timeout", "60s"], arguments].concat());
+        command
+            .env("QUIPU_OUTPUT", "json")
+            .env("QUIPU_NETWORK", "genesis.toml")
+            .env("QUIPU_KEY", "client.key")
+            .env("QUIPU_PASSPHRASE", PASSPHRASE);
+        run::said(&mut command)
+    }
+
+    /// Runs a command that must succeed, and returns its output.
+    #[track_caller]
+    pub(crate) fn json(&self, arguments: &[&str]) -> Value {
+        self.quipu(arguments).expect(0).json()
+    }
+
+    /// Verifies a node directory, backup or export, which must contain `block` (`HEIGHT:HASH`). Returns the report.
+    #[track_caller]
+    pub(crate) fn verify(&self, copy: &str, block: &str) -> Value {
+        let report = self.json(&["verify", copy, "--genesis", "genesis.toml", "--expect", block]);
+        assert_eq!(report["ok"], true, "{report}");
+        report
+    }
+
+    /// Runs the commands in `expected/<group>.ndjson`, and compares exit codes and output with the recorded ones.
+    ///
+    /// Returns today's output, one array of lines per command.
+    pub(crate) fn replay(&self, group: &str) -> Vec<Value> {
+        let records = parse_lines(&fs::read_to_string(self.path(&format!("expected/{group}.ndjson"))).unwrap());
+        let records = records.as_array().unwrap();
+        assert!(!records.is_empty(), "no commands are recorded in {group}");
+        records.iter().map(|record| self.replay_command(record)).collect()
+    }
+
+    fn replay_command(&self, record: &Value) -> Value {
+        let arguments = record["arguments"].as_array().unwrap().iter();
+        let arguments: Vec<&str> = arguments.map(|argument| argument.as_str().unwrap()).collect();
+        let context = format!("quipu {}", arguments.join(" "));
+        let result = self.quipu(&arguments);
+        assert_eq!(record["exit"], Value::from(result.code), "{context}: {}", result.err);
+        let output = parse_lines(&result.out);
+        assert_compatible(&record["output"], &output, &context);
+        output
+    }
+}
+
+/// Returns the last block of a verification report as `HEIGHT:HASH`.
+pub(crate) fn tip(report: &Value) -> String {
+    format!("{}:{}", text(&report["height"]), text(&report["tip"]))
+}
