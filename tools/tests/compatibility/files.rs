@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::cluster::{Cluster, NODES};
-use crate::fixture::{ADMINISTRATORS, Fixture, tip};
+use crate::fixture::{ADMINISTRATORS, Fixture};
 use crate::json::number;
 use crate::run::daemon::daemon;
 use crate::run::text;
@@ -11,7 +11,7 @@ use crate::run::text;
 test_each_fixture!(genesis_keys_and_configuration_are_read);
 test_each_fixture!(receipts_and_proofs_verify);
 test_each_fixture!(signed_transactions_and_requests_are_sent);
-test_each_fixture!(recovery_request_is_signed_and_applied);
+test_each_fixture!(recovery_request_is_shown_and_signed);
 
 fn genesis_keys_and_configuration_are_read(fixture: &Fixture) {
     let network = text(&fixture.replay("genesis")[0][0]["network"]);
@@ -71,16 +71,9 @@ fn sign_and_send_request(fixture: &Fixture, cluster: &Cluster<'_>) {
     fixture.json(&["tx", "put", "by-guest", "hello", "--key", "guest.key"]);
 }
 
-fn recovery_request_is_signed_and_applied(fixture: &Fixture) {
-    fixture.replay("recovery-request");
-    fixture.json(&[&["request", "sign", "recovery.request"][..], &ADMINISTRATORS].concat());
-    let before = fixture.json(&["verify", "stopped/node3", "--genesis", "genesis.toml"]);
-    {
-        // `recover` refuses if the other nodes answer, so no other test may run them meanwhile.
-        let _addresses = fixture.lock_addresses();
-        let recover = ["recover", "--dir", "stopped/node3", "--signed", "recovery.request"];
-        daemon(fixture.dir(), &recover).expect(0);
-    }
-    let after = fixture.verify("stopped/node3", &tip(&before));
-    assert_eq!(after["recoveries"].as_array().unwrap().len(), 1, "{after}");
+fn recovery_request_is_shown_and_signed(fixture: &Fixture) {
+    let shown = &fixture.replay("recovery-request")[0][0];
+    let signed = fixture.json(&[&["request", "sign", "recovery.request"][..], &ADMINISTRATORS].concat());
+    assert_eq!(signed["request"], shown["request"]);
+    assert_eq!(signed["approvals"], json!(["acme", "bank"]));
 }

@@ -13,6 +13,9 @@ use crate::run::{self, Said, text};
 /// The passphrase of `clerk.key`, as set in `make-fixtures.sh`.
 const PASSPHRASE: &str = "fixture passphrase";
 
+/// Recorded commands are independent of each other and spend most of their time waiting, so several run at once.
+const CONCURRENT_COMMANDS: usize = 6;
+
 /// The options with which both organisations approve a request.
 pub(crate) const ADMINISTRATORS: [&str; 4] = ["--administrator", "acme.key", "--administrator", "bank.key"];
 
@@ -89,7 +92,15 @@ impl Fixture {
         let records = parse_lines(&fs::read_to_string(self.path(&format!("expected/{group}.ndjson"))).unwrap());
         let records = records.as_array().unwrap();
         assert!(!records.is_empty(), "no commands are recorded in {group}");
-        records.iter().map(|record| self.replay_command(record)).collect()
+        std::thread::scope(|scope| {
+            let mut outputs = Vec::new();
+            for batch in records.chunks(CONCURRENT_COMMANDS) {
+                let spawn = |record| scope.spawn(move || self.replay_command(record));
+                let threads: Vec<_> = batch.iter().map(spawn).collect();
+                outputs.extend(threads.into_iter().map(|thread| thread.join().unwrap()));
+            }
+            outputs
+        })
     }
 
     fn replay_command(&self, record: &Value) -> Value {

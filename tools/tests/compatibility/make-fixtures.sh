@@ -50,6 +50,7 @@ expect_exit() {
 
 # record GROUP EXIT FILTER ARGUMENT...: appends a `quipu` command and its result to expected/GROUP.ndjson.
 # FILTER is a jq filter that removes fields which change between runs, or which are prose that may be reworded.
+# Tests replay the commands of a group concurrently, so no command may depend on another.
 record() {
     local group=$1 code=$2 filter=$3 arguments
     shift 3
