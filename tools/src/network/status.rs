@@ -92,6 +92,9 @@ impl State {
     /// Asks everybody who takes part now, also those who came after the founders.
     fn ask_all(mut self, session: &Session) -> Result<Self, Failure> {
         session.run(async {
+            if self.is_stopped(&session.client).await? {
+                return Ok(self);
+            }
             let (membership, client) = InForce::or_founders(session, ASK).await?;
             for node in &membership.nodes {
                 if !self.nodes.iter().any(|known| known.slot == node.slot) {
@@ -109,6 +112,15 @@ impl State {
             client.close().await;
             asked.map(|()| self)
         })
+    }
+
+    /// Whether this is a development network of which no node runs. Each further question would wait for its timeout.
+    async fn is_stopped(&mut self, client: &Client) -> Result<bool, Failure> {
+        if self.nodes.is_empty() || self.nodes.iter().any(|node| node.pid.is_some()) {
+            return Ok(false);
+        }
+        self.ask(client).await?;
+        Ok(self.nodes.iter().all(|node| node.status.is_none()))
     }
 
     /// Asks every node, all at once: one that this program does not run, a service manager or a container may.
