@@ -28,6 +28,8 @@ pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Re
     shell
         .env("CARGO_INSTALL_ROOT", prefix.path())
         .env("CARGO_TERM_COLOR", "never");
+    // Optimisation takes most of the time, and changes neither what is compiled nor what the programs need.
+    shell.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0");
     let (installed, lines) = command::passed_on(shell.env_remove("CARGO_TARGET_DIR"))?;
     ensure!(installed, "the install command failed; see above");
     let twice = compiled_twice(&lines);

@@ -1,7 +1,7 @@
 //! `cargo xtask test`: the checks of both tiers, in order.
 //!
-//! Static checks and the build come first, and their first failure ends the run. After them every test and end-to-end
-//! check runs, whatever fails. Everything is built with `--release`. The last line counts the tests.
+//! A failure of the formatter, the house rules or the build ends the run. After them every check runs, whatever fails.
+//! Everything is built with `--release`. The last line counts the tests and checks.
 
 mod count;
 
@@ -20,6 +20,7 @@ use count::Count;
 struct Suite<'a> {
     root: &'a Path,
     environment: setup::Environment,
+    full: bool,
     count: Count,
 }
 
@@ -34,11 +35,16 @@ pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
     let mut suite = Suite {
         root,
         environment,
+        full,
         count: Count::default(),
     };
     suite.static_checks()?;
+    suite.build()?;
+    suite.end_to_end_beside_rust_lints()?;
     suite.tests()?;
-    suite.end_to_end(full)?;
+    if full {
+        suite.installation_and_upgrade()?;
+    }
     println!("\n== done in {} s: {tier}", started.elapsed().as_secs());
     println!("{}", suite.count);
     ensure!(
@@ -88,6 +94,16 @@ impl Suite<'_> {
         cargo
     }
 
+    /// A cargo command that compiles our crates with the tier's settings; `options` follow `command`.
+    fn compile(&self, command: &str, options: &str) -> Command {
+        let settings = if self.full {
+            ""
+        } else {
+            " --config .config/quick-tier.toml"
+        };
+        self.cargo(&format!("{command} --release --workspace{settings} {options}"))
+    }
+
     /// Runs and counts a check that can be skipped. A failure does not end the run.
     fn check(&mut self, name: &str, check: impl FnOnce(&Self) -> anyhow::Result<Outcome>) {
         let result = timed(name, || check(self)?.report(quipu_testkit::is_ci()));
@@ -95,15 +111,8 @@ impl Suite<'_> {
     }
 
     fn static_checks(&mut self) -> anyhow::Result<()> {
-        let step = |name, mut cargo: Command| timed(name, || command::run(&mut cargo));
-        step("format", self.cargo("fmt --all --check")).context("run `cargo fmt --all`")?;
+        timed("format", || command::run(&mut self.cargo("fmt --all --check"))).context("run `cargo fmt --all`")?;
         timed("house rules", || tidy::run(self.root))?;
-        println!("\nThe first run in a target folder compiles RocksDB and the other dependencies now.");
-        let clippy = "clippy --workspace --all-targets --release --keep-going -- -D warnings";
-        step("Rust lints", self.cargo(clippy))?;
-        let mut doc = self.cargo("doc --no-deps --workspace --release");
-        doc.env("RUSTDOCFLAGS", "-D warnings");
-        step("API documentation", doc)?;
         self.check("Python lints and types", |suite| {
             lint::python(suite.root, &suite.environment)
         });
@@ -124,21 +133,27 @@ impl Suite<'_> {
         Ok(Outcome::Passed)
     }
 
-    /// Builds the programs and the tests together, then runs every test and the examples in the API documentation.
-    fn tests(&mut self) -> anyhow::Result<()> {
+    fn build(&self) -> anyhow::Result<()> {
+        println!("\nThe first run in a target folder compiles RocksDB and the other dependencies now.");
         timed("build", || {
-            command::run(&mut self.cargo("build --release --workspace --bins --tests"))
-        })?;
+            command::run(&mut self.compile("build", "--bins --tests --timings"))
+        })
+    }
+
+    /// Runs every test, and the examples in the API documentation.
+    fn tests(&mut self) -> anyhow::Result<()> {
         self.run_tests("tests", self.test_runner(None))?;
-        let examples = self.cargo("test --doc --release --workspace --no-fail-fast");
+        let examples = self.compile("test", "--doc --no-fail-fast");
         self.run_tests("examples in the API documentation", examples)
     }
 
     /// The command that runs all tests, or only the ignored ones whose name contains `ignored`.
     fn test_runner(&self, ignored: Option<&str>) -> Command {
         let nextest = command::answer("cargo", ["nextest", "--version"]).is_some();
-        let mut runner = self.cargo(if nextest { "nextest run" } else { "test" });
-        runner.args(["--release", "--workspace", "--tests", "--no-fail-fast", "--"]);
+        let mut runner = self.compile(
+            if nextest { "nextest run" } else { "test" },
+            "--tests --no-fail-fast --",
+        );
         // Cargo's own runner knows nothing of the limits in .config/nextest.toml.
         runner.args((!nextest).then_some("--test-threads=1"));
         runner.args(ignored.into_iter().flat_map(|name| ["--ignored", name]));
@@ -164,8 +179,33 @@ impl Suite<'_> {
         })
     }
 
+    /// The end-to-end checks mostly wait for nodes, so clippy and rustdoc run meanwhile, at the lowest priority.
+    fn end_to_end_beside_rust_lints(&mut self) -> anyhow::Result<()> {
+        let clippy = self.cargo("clippy --workspace --all-targets --release --keep-going -- -D warnings");
+        let mut doc = self.cargo("doc --no-deps --workspace --release");
+        doc.env("RUSTDOCFLAGS", "-D warnings");
+        let lints = std::thread::spawn(move || {
+            // On Linux this affects only this thread and what it starts. If it fails, the lints merely take more CPU.
+            let _ = rustix::process::nice(19);
+            [("Rust lints", clippy), ("API documentation", doc)].map(|(name, mut cargo)| {
+                let output = cargo.output();
+                (name, command::shown(&cargo), output)
+            })
+        });
+        self.end_to_end()?;
+        for (name, shown, output) in lints.join().ok().context("the thread of the lints panicked")? {
+            self.check(name, |_| {
+                let output = output?;
+                print!("$ {shown}\n{}", String::from_utf8_lossy(&output.stderr));
+                ensure!(output.status.success(), "`{shown}` failed; see above");
+                Ok(Outcome::Passed)
+            });
+        }
+        Ok(())
+    }
+
     /// Checks with the real programs, each counted as one test.
-    fn end_to_end(&mut self, full: bool) -> anyhow::Result<()> {
+    fn end_to_end(&mut self) -> anyhow::Result<()> {
         let root = self.root;
         let programs = setup::target_directory(root)?.join("release");
         for page in tour::pages(root)? {
@@ -174,9 +214,12 @@ impl Suite<'_> {
         self.check("demo", |_| demo::check(root, &programs));
         self.check("metrics, alerts and dashboard", |_| observe::play(root, &programs));
         self.check("Debian package", |_| package::play(root, &programs));
-        if !full {
-            return Ok(());
-        }
+        Ok(())
+    }
+
+    /// The checks of the full tier that need builds of their own.
+    fn installation_and_upgrade(&mut self) -> anyhow::Result<()> {
+        let root = self.root;
         self.check("install from a git URL", |suite| {
             install::check(root, &suite.environment)
         });
