@@ -92,7 +92,7 @@ impl Network {
             Self::Stop(verb) => {
                 let place = verb.dir.place(global)?;
                 stop(&place, place.member(&verb.node)?, verb.kill)?;
-                status::show(&place, output)
+                status::show_after_stop(&place, output)
             }
             Self::Start(verb) => {
                 let place = verb.dir.place(global)?;
@@ -102,7 +102,7 @@ impl Network {
             Self::Down(verb) => {
                 let place = verb.dir.place(global)?;
                 down(&place, output)?;
-                status::show(&place, output)
+                status::show_after_stop(&place, output)
             }
         }
     }

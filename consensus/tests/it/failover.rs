@@ -218,7 +218,7 @@ fn interruption(count: u32, settings: Settings, seed: u64) -> u64 {
 
 #[test]
 fn writes_resume_within_two_election_timeouts_of_a_kill() {
-    let seeds = quipu_testkit::number("QUIPU_SEEDS", 400);
+    let seeds = quipu_testkit::number("QUIPU_SEEDS", quipu_testkit::by_tier(100, 400));
     for count in [3, 5] {
         let mut times: Vec<u64> = (0..seeds).map(|seed| interruption(count, SETTINGS, seed)).collect();
         times.sort_unstable();

@@ -84,7 +84,7 @@ fn no_message_makes_an_engine_panic_halt_or_cut_what_is_committed() {
 
 #[test]
 fn when_a_member_stops_lying_the_others_elect_and_commit() {
-    for (seed, count) in (0..150).flat_map(|seed| [(seed, 3), (seed, 5), (seed, 7)]) {
+    for (seed, count) in (0..quipu_testkit::by_tier(30, 150)).flat_map(|seed| [(seed, 3), (seed, 5), (seed, 7)]) {
         let verdict = lies_for_a_while(RaftRules, seed, count);
         assert_eq!(verdict, Ok(()), "seed {seed}, {count} nodes");
     }

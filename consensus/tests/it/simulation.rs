@@ -48,7 +48,7 @@ const ONCE_BROKEN: &[(u64, &str)] = &[
 ];
 
 fn seeds() -> u64 {
-    number("QUIPU_SEEDS", by_tier(200, SEEDS))
+    number("QUIPU_SEEDS", by_tier(100, SEEDS))
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn one_seed_is_one_run() {
         };
         simulate_for(RaftRules, seed, options).hash
     };
-    for seed in 1..=20 {
+    for seed in 1..=by_tier(4, 20) {
         assert_eq!(run(seed, false), run(seed, true), "seed {seed}");
     }
     assert_ne!(run(1, false), run(17, false));

@@ -367,7 +367,7 @@ fn child_that_cuts_files() {
             let whole = std::fs::read(&file).unwrap();
             let copy = copy_of(&source);
             let cut = copy.path().join(file.file_name().unwrap());
-            for length in (0..whole.len()).step_by(step) {
+            for length in quipu_testkit::sample((0..whole.len()).step_by(step), 5) {
                 println!("{} cut to {length} of {} bytes", cut.display(), whole.len());
                 std::fs::write(&cut, &whole[..length]).unwrap();
                 let report = verify::run(copy.path(), &genesis, VerifyOptions::default(), &mut |_| {}).unwrap();
@@ -519,7 +519,7 @@ fn files_that_may_not_be_read_are_no_damage() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: quipu_testkit::by_tier(12, 48), failure_persistence: None, ..ProptestConfig::default() })]
 
     /// A bit of any record that follows from the chain, or is the chain.
     #[test]

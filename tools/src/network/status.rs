@@ -68,6 +68,19 @@ pub(super) fn show(place: &Place, output: Output) -> Result<(), Failure> {
     State::of(place)?.ask_all(&session)?.write(output)
 }
 
+/// Shows a development network after stopping nodes. If none is left, further questions would only time out.
+pub(super) fn show_after_stop(place: &Place, output: Output) -> Result<(), Failure> {
+    let mut state = State::of(place)?;
+    if state.nodes.iter().all(|node| node.pid.is_none()) {
+        let session = place.session()?;
+        session.run(state.ask(&session.client))?;
+        if state.nodes.iter().all(|node| node.status.is_none()) {
+            return state.write(output);
+        }
+    }
+    show(place, output)
+}
+
 impl State {
     /// What can be seen without asking.
     pub(super) fn of(place: &Place) -> Result<Self, Failure> {
@@ -92,9 +105,6 @@ impl State {
     /// Asks everybody who takes part now, also those who came after the founders.
     fn ask_all(mut self, session: &Session) -> Result<Self, Failure> {
         session.run(async {
-            if self.is_stopped(&session.client).await? {
-                return Ok(self);
-            }
             let (membership, client) = InForce::or_founders(session, ASK).await?;
             for node in &membership.nodes {
                 if !self.nodes.iter().any(|known| known.slot == node.slot) {
@@ -112,15 +122,6 @@ impl State {
             client.close().await;
             asked.map(|()| self)
         })
-    }
-
-    /// Whether this is a development network of which no node runs. Each further question would wait for its timeout.
-    async fn is_stopped(&mut self, client: &Client) -> Result<bool, Failure> {
-        if self.nodes.is_empty() || self.nodes.iter().any(|node| node.pid.is_some()) {
-            return Ok(false);
-        }
-        self.ask(client).await?;
-        Ok(self.nodes.iter().all(|node| node.status.is_none()))
     }
 
     /// Asks every node, all at once: one that this program does not run, a service manager or a container may.

@@ -1,7 +1,8 @@
 //! What the tests of all crates share with `cargo xtask test`: the tier, the first seed, and the list of skipped tests.
 //!
 //! Both tiers run the same tests. A test whose cost grows with a number (seeds, seconds, rounds) picks that number with
-//! [`by_tier`]. Tests that are started without `cargo xtask test` run at full depth, from seed 1.
+//! [`by_tier`], and one that sweeps over many cases thins them with [`sample`]. Tests that are started without
+//! `cargo xtask test` run at full depth, from seed 1.
 #![forbid(unsafe_code)]
 #![expect(clippy::panic, clippy::print_stdout, reason = "only tests call this")]
 
@@ -19,6 +20,16 @@ pub const SKIPPED_FILE: &str = "QUIPU_TEST_SKIPPED_FILE";
 /// Returns `quick` in the quick tier, and `full` otherwise.
 pub fn by_tier<T>(quick: T, full: T) -> T {
     if env::var_os(QUICK).is_some() { quick } else { full }
+}
+
+/// Thins out an exhaustive sweep. The quick tier takes every `stride`-th case, from an offset that depends on the first
+/// seed, so different commits try different cases. The full tier takes all.
+pub fn sample<I: IntoIterator>(cases: I, stride: u8) -> impl Iterator<Item = I::Item> {
+    let stride = by_tier(stride, 1).max(1);
+    let offset = first_seed()
+        .checked_rem(stride.into())
+        .and_then(|offset| usize::try_from(offset).ok());
+    cases.into_iter().skip(offset.unwrap_or(0)).step_by(stride.into())
 }
 
 /// Returns the number in the environment variable `name`, or `default` if the variable is not set.

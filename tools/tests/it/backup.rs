@@ -10,7 +10,7 @@ use crate::run::{Said, text};
 use serde_json::Value;
 
 impl Network {
-    fn verify(&self, backup: &str) -> Said {
+    fn verify_backup(&self, backup: &str) -> Said {
         self.quipu(&["backup", "verify", backup, "--genesis", "genesis.toml"])
     }
 
@@ -55,7 +55,7 @@ fn a_backup_under_load_is_sound_and_becomes_a_node_that_nobody_knows_yet() {
     load.wait().unwrap();
 
     let reports = backups.each_ref().map(|backup| {
-        let report = network.verify(&text(&backup["backup"])).expect(0).json();
+        let report = network.verify_backup(&text(&backup["backup"])).expect(0).json();
         assert_eq!(
             (&report["height"], &report["tip"], &report["executed"]),
             (&backup["height"], &backup["tip"], &backup["executed"])
@@ -137,7 +137,7 @@ fn only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away()
     fs::write(left.join("data.tmp/000001.sst"), "half").unwrap();
     fs::create_dir(folder.join(".unfinished-of-another")).unwrap();
     assert_eq!(
-        network.verify(&left.display().to_string()).expect(3).json()["findings"][0]["file"],
+        network.verify_backup(&left.display().to_string()).expect(3).json()["findings"][0]["file"],
         "manifest"
     );
     create().expect(0);
@@ -149,7 +149,9 @@ fn only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away()
         "old ones are kept: {there:?}"
     );
     for backup in there {
-        network.verify(&folder.join(backup).display().to_string()).expect(0);
+        network
+            .verify_backup(&folder.join(backup).display().to_string())
+            .expect(0);
     }
 }
 
@@ -199,9 +201,9 @@ fn whatever_is_wrong_with_a_backup_is_named_and_nothing_is_restored_from_it() {
         for file in names(&backup.join("data")) {
             fs::copy(backup.join("data").join(&file), copy.join("data").join(&file)).unwrap();
         }
-        network.verify(name).expect(0);
+        network.verify_backup(name).expect(0);
         spoil(&copy);
-        let found = network.verify(name).expect(3).json();
+        let found = network.verify_backup(name).expect(3).json();
         let findings = found["findings"].as_array().unwrap();
         assert_eq!(findings.len(), 1, "{found}");
         assert_eq!(

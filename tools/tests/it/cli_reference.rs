@@ -37,6 +37,7 @@ struct Help {
     usage: String,
     commands: Vec<Entry>,
     options: Vec<Entry>,
+    epilogue: String,
 }
 
 fn parse(text: &str) -> Help {
@@ -58,13 +59,18 @@ fn parse(text: &str) -> Help {
         if indent == 0 && line.ends_with(':') {
             in_commands = line == "Commands:";
         } else if indent == 0 {
-            help.about = format!("{}\n{line}", help.about);
+            help.epilogue = rest[rest.find(line).unwrap()..].to_owned();
+            break;
         } else if indent <= 6 {
             let (name, description) = line.trim().split_once("  ").unwrap_or((line.trim(), ""));
             entries.push((name.to_owned(), description.trim().to_owned()));
         } else {
             let description = &mut entries.last_mut().unwrap().1;
-            *description = format!("{description} {}", line.trim()).trim().to_owned();
+            let starts_line = ["Possible values:", "- "]
+                .iter()
+                .any(|start| line.trim().starts_with(start));
+            let separator = if starts_line { "<br>" } else { " " };
+            *description = format!("{description}{separator}{}", line.trim()).trim().to_owned();
         }
     }
     help.commands.retain(|(name, _)| name != "help");
@@ -97,6 +103,10 @@ fn describe(page: &mut String, program: &Path, words: &[&str], global: &[Entry])
         if !rows.is_empty() {
             *page += &format!("\n| {heading} | meaning |\n| --- | --- |\n{rows}");
         }
+    }
+    // The introduction has the exit codes.
+    if !help.epilogue.is_empty() && !help.epilogue.starts_with("Exit codes") {
+        *page += &format!("\n```text\n{}```\n", help.epilogue);
     }
     let global = if words.len() == 1 { &help.options } else { global };
     for (command, _) in &help.commands {

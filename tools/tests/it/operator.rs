@@ -115,7 +115,7 @@ fn top_gives_the_terminal_back_when_a_key_ends_it() {
     let mut child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut keys = child.stdin.take().unwrap();
     let mut drawn = Vec::new();
-    while !String::from_utf8_lossy(&drawn).contains("leader") {
+    while !String::from_utf8_lossy(&drawn).contains("node1") {
         let mut more = [0; 4096];
         let length = child.stdout.as_mut().unwrap().read(&mut more).unwrap();
         assert!(length > 0, "top ended early: {}", String::from_utf8_lossy(&drawn));

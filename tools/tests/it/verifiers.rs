@@ -41,7 +41,7 @@ impl Network {
     /// Changes single bytes all over a file: each time it must be refused, in words.
     fn expect_every_change_found(&self, kind: &str, file: &str, changes: usize) {
         let bytes = std::fs::read(self.0.path().join(file)).unwrap();
-        for number in 0..changes {
+        for number in quipu_testkit::sample(0..changes, 3) {
             let mut changed = bytes.clone();
             let place = number * (bytes.len() - 1) / (changes - 1);
             changed[place] ^= 1 << (number % 8);

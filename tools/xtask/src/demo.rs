@@ -56,6 +56,9 @@ pub(crate) fn run(root: &Path, built: Option<&Path>, keep: bool) -> anyhow::Resu
 
 /// Tests the demo, and everything that `--keep` tells the user to try.
 pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
+    if command::answer("curl", ["--version"]).is_none() {
+        return Ok(Outcome::Skipped("curl is not installed"));
+    }
     let keeper = Keeper::new("demo", &programs.join("quipu"))?;
     let stage = Stage::new(root, programs, keeper.folder());
     let checked = tell(&stage).and_then(|()| {

@@ -3,7 +3,7 @@
 //! The test plays in a room of its own, a small Debian in a folder that vanishes: the package is really installed, by
 //! dpkg and with its scripts, and nothing of it stays. That needs root, and no other right.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
@@ -28,13 +28,16 @@ pub(crate) fn run(root: &Path, built: Option<&Path>, try_it: bool) -> anyhow::Re
     if try_it {
         return play(root, &programs)?.report(quipu_testkit::is_ci()).map(drop);
     }
-    let package = make(root, &programs)?;
+    let folder = setup::target_directory(root)?.join("package");
+    std::fs::create_dir_all(&folder)?;
+    let package = folder.join("quipu.deb");
+    make(root, &programs, &package)?;
     println!("{}", package.display());
     Ok(())
 }
 
 /// Makes the package, with the manual pages and completions that the programs write themselves.
-fn make(root: &Path, programs: &Path) -> anyhow::Result<PathBuf> {
+fn make(root: &Path, programs: &Path, package: &Path) -> anyhow::Result<()> {
     let target = setup::target_directory(root)?;
     let cargo_deb = setup::fetched::cargo_deb(&target).context("cargo-deb is missing: see `cargo xtask setup`")?;
     let parts = target.join("release/package");
@@ -58,8 +61,6 @@ fn make(root: &Path, programs: &Path) -> anyhow::Result<PathBuf> {
     let mut gzip = Command::new("gzip");
     gzip.args(["--best", "--no-name", "--recursive"]).arg(parts.join("man"));
     ensure!(command::succeeds(&mut gzip)?, "the manual pages cannot be compressed");
-    let package = target.join("package/quipu.deb");
-    std::fs::create_dir_all(target.join("package"))?;
     // By its own name: cargo would look for it on the PATH only.
     let mut deb = Command::new(cargo_deb);
     deb.current_dir(root)
@@ -73,25 +74,27 @@ fn make(root: &Path, programs: &Path) -> anyhow::Result<PathBuf> {
             "quipu-node",
             "--output",
         ])
-        .arg(&package);
+        .arg(package);
     println!("$ {}", command::shown(&deb));
     ensure!(command::succeeds(&mut deb)?, "cargo-deb made no package");
-    Ok(package)
+    Ok(())
 }
 
 /// Makes the package, installs it, runs a node of it and a network as the compose file does, and removes it again.
 pub(crate) fn play(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     let target = setup::target_directory(root)?;
-    if !setup::apt_is_ours() || setup::fetched::cargo_deb(&target).is_none() {
-        return Ok(Outcome::Skipped("testing the package needs Debian, root and cargo-deb"));
+    let has_systemd = command::answer("systemd-analyze", ["--version"]).is_some();
+    if !setup::apt_is_ours() || !has_systemd || setup::fetched::cargo_deb(&target).is_none() {
+        return Ok(Outcome::Skipped(
+            "testing the package needs Debian, root, systemd and cargo-deb",
+        ));
     }
-    let package = make(root, programs)?;
     check_unit(root, &programs.join("quipu-node"))?;
     let folder = tempfile::Builder::new().prefix("quipu-package-").tempdir()?;
     let room = folder.path();
     let made = command::succeeds(Command::new("sh").args(["-c", ROOM, "room.sh"]).arg(room))?;
     ensure!(made, "no room to install the package in; see above");
-    std::fs::copy(package, room.join("quipu.deb"))?;
+    make(root, programs, &room.join("quipu.deb"))?;
     std::fs::copy(root.join(COMPOSE), room.join("compose.yaml"))?;
     std::fs::copy(root.join(demo::PACKAGES), room.join("records.ndjson"))?;
     std::fs::write(room.join("play.sh"), PLAY)?;

@@ -94,7 +94,7 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
     let mut path = vec![unity::install(&target)?];
     if purpose == Purpose::Tests {
         environment.extend(python::environment(&target));
-        path.extend(javascript::folder(&target));
+        path.extend(interpreters(&target));
     }
     environment.push(path_with(&path));
     Ok(environment)
@@ -103,8 +103,13 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
 /// The environment in which Python and Node.js find what was installed for them. Installs nothing.
 pub(crate) fn of_programs(target: &Path) -> Environment {
     let mut environment = python::environment(target);
-    environment.push(path_with(javascript::folder(target).as_slice()));
+    environment.push(path_with(&interpreters(target)));
     environment
+}
+
+/// Folders with Node.js and Python that belong first on the `PATH`.
+fn interpreters(target: &Path) -> Vec<PathBuf> {
+    javascript::folder(target).into_iter().chain(python::folder()).collect()
 }
 
 /// The variable `PATH`, with `folders` in front.

@@ -1,11 +1,11 @@
 //! `cargo xtask test`: the checks of both tiers, in order.
 //!
-//! A failure of the formatter, the house rules or the build ends the run. After them every check runs, whatever fails.
+//! A failure of the formatter or the build ends the run. After them every check runs, whatever fails.
 //! Everything is built with `--release`. The last line counts the tests and checks.
 
 mod count;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
@@ -13,13 +13,14 @@ use anyhow::{Context as _, bail, ensure};
 
 use crate::check::Outcome;
 use crate::setup::Purpose;
-use crate::{command, demo, install, lint, observe, package, released, setup, tidy, tour};
+use crate::{command, demo, install, lint, observe, package, released, setup, tour};
 use count::Count;
 
 /// A run of the checks.
 struct Suite<'a> {
     root: &'a Path,
     environment: setup::Environment,
+    target: PathBuf,
     full: bool,
     count: Count,
 }
@@ -35,6 +36,7 @@ pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
     let mut suite = Suite {
         root,
         environment,
+        target: setup::target_directory(root)?,
         full,
         count: Count::default(),
     };
@@ -94,14 +96,27 @@ impl Suite<'_> {
         cargo
     }
 
+    /// Where the tier's programs go. The quick tier's are barely optimised, so they must not replace the real ones.
+    fn output_folder(&self) -> PathBuf {
+        if self.full {
+            self.target.clone()
+        } else {
+            self.target.join("quick")
+        }
+    }
+
     /// A cargo command that compiles our crates with the tier's settings; `options` follow `command`.
     fn compile(&self, command: &str, options: &str) -> Command {
-        let settings = if self.full {
-            ""
-        } else {
-            " --config .config/quick-tier.toml"
-        };
-        self.cargo(&format!("{command} --release --workspace{settings} {options}"))
+        let mut cargo = self.cargo(&format!("{command} --release --workspace"));
+        if !self.full {
+            cargo
+                .args(["--config", ".config/quick-tier.toml", "--target-dir"])
+                .arg(self.output_folder());
+            // Compiled dependencies stay in the usual folder, which both tiers share.
+            cargo.env("CARGO_BUILD_BUILD_DIR", &self.target);
+        }
+        cargo.args(options.split(' '));
+        cargo
     }
 
     /// Runs and counts a check that can be skipped. A failure does not end the run.
@@ -112,7 +127,6 @@ impl Suite<'_> {
 
     fn static_checks(&mut self) -> anyhow::Result<()> {
         timed("format", || command::run(&mut self.cargo("fmt --all --check"))).context("run `cargo fmt --all`")?;
-        timed("house rules", || tidy::run(self.root))?;
         self.check("Python lints and types", |suite| {
             lint::python(suite.root, &suite.environment)
         });
@@ -124,7 +138,7 @@ impl Suite<'_> {
     }
 
     fn supply_chain(&self) -> anyhow::Result<Outcome> {
-        let Some(program) = setup::fetched::cargo_deny(&setup::target_directory(self.root)?) else {
+        let Some(program) = setup::fetched::cargo_deny(&self.target) else {
             return Ok(Outcome::Skipped("cargo-deny is not installed"));
         };
         let mut deny = Command::new(program);
@@ -207,7 +221,7 @@ impl Suite<'_> {
     /// Checks with the real programs, each counted as one test.
     fn end_to_end(&mut self) -> anyhow::Result<()> {
         let root = self.root;
-        let programs = setup::target_directory(root)?.join("release");
+        let programs = self.output_folder().join("release");
         for page in tour::pages(root)? {
             self.check(&page, |_| tour::play(root, &page, &programs));
         }

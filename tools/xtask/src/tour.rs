@@ -10,6 +10,7 @@ mod pattern;
 mod session;
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
@@ -20,6 +21,26 @@ use crate::setup::Purpose;
 use crate::{command, demo, setup};
 use pattern::Bindings;
 use session::Session;
+
+/// Optional tools: how a command uses one, a shell line that succeeds if it works, and what to say if it does not.
+const TOOLS: [(&str, &str, &str); 4] = [
+    ("curl ", "curl --version", "curl is not installed"),
+    (
+        "python3 ",
+        "python3 -c 'import tomllib, blake3, cryptography'",
+        "no Python 3.11 with blake3 and cryptography",
+    ),
+    (
+        "node tools/",
+        "node --version && test -d tools/clients/typescript/dist",
+        "no Node.js with the TypeScript client",
+    ),
+    (
+        "xdg-open ",
+        "command -v chromium && test -d tools/tests/explorer/node_modules",
+        "no Chromium with Playwright",
+    ),
+];
 
 /// One command of the tour.
 #[derive(Debug, PartialEq, Eq)]
@@ -58,19 +79,31 @@ pub(crate) fn play(root: &Path, page: &str, programs: &Path) -> anyhow::Result<O
     let text = std::fs::read_to_string(root.join(page)).with_context(|| format!("cannot read {page}"))?;
     let scenes = scenes(page, &text)?;
     ensure!(!scenes.is_empty(), "{page} has no ```console block: nothing to follow");
+    if let Some(reason) = missing_tool(root, &scenes) {
+        return Ok(Outcome::Skipped(reason));
+    }
     let keeper = Keeper::new("tour", &programs.join("quipu"))?;
     let played = follow(page, &scenes, root, programs, keeper.folder());
     let ended = keeper.end(false);
     played?;
     ended?;
     println!("{page}: {} commands print what it says", scenes.len());
-    let needs_browser = scenes.iter().any(|scene| scene.command.starts_with("xdg-open"));
-    if needs_browser && command::answer("chromium", ["--version"]).is_none() {
-        return Ok(Outcome::Skipped(
-            "chromium is not installed, so the explorer was not opened",
-        ));
-    }
     Ok(Outcome::Passed)
+}
+
+/// Says which optional tool the commands use that this machine does not have.
+fn missing_tool(root: &Path, scenes: &[Scene]) -> Option<&'static str> {
+    let missing = TOOLS.iter().find(|(usage, probe, _)| {
+        let works = || {
+            let target = setup::target_directory(root);
+            let environment = target.map(|target| setup::of_programs(&target)).unwrap_or_default();
+            let mut shell = Command::new("sh");
+            let output = shell.args(["-c", probe]).current_dir(root).envs(environment).output();
+            output.is_ok_and(|output| output.status.success())
+        };
+        scenes.iter().any(|scene| scene.command.contains(usage)) && !works()
+    });
+    missing.map(|(_, _, reason)| *reason)
 }
 
 fn follow(page: &str, scenes: &[Scene], root: &Path, programs: &Path, folder: &Path) -> anyhow::Result<()> {
@@ -194,6 +227,14 @@ mod tests {
             .unwrap();
         tour("```console\n$ echo id $$; sh -c 'exit 3'  # exits with 3\nid <id>\n$ test <id> = $$\n```\n").unwrap();
         tour("```console\n$ a=1\n$ printf '%s\\n' $a b c >&2\n1\n...\n```\n").unwrap();
+    }
+
+    #[test]
+    fn a_page_whose_tool_is_missing_is_skipped() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::write(root.path().join(README), "```console\n$ xdg-open address\n```\n").unwrap();
+        let outcome = play(root.path(), README, root.path()).unwrap();
+        assert_eq!(outcome, Outcome::Skipped("no Chromium with Playwright"));
     }
 
     #[test]

@@ -18,6 +18,7 @@ use mutants::{PLANTED, Planted};
 use node::Decides;
 use quipu_consensus::raft::RaftRules;
 use quipu_consensus::simulator::random::Random;
+use quipu_testkit::by_tier;
 use stateright::{Checker, HasDiscoveries, Model};
 use system::{Bounds, Network, Step};
 
@@ -53,10 +54,12 @@ fn report<R: Decides>(bounds: Bounds, begun: Instant, checker: &impl Checker<Net
     whole
 }
 
-/// One term, one crash with a restart: everything that can happen does, and nothing breaks.
+/// One term, one crash with a restart: everything that can happen does, and nothing breaks. The quick tier
+/// searches only an orderly network, which has far fewer states.
 #[test]
 fn a_term_with_a_crash_and_a_restart_is_safe_to_the_last_state() {
-    search_to_the_last_state(Bounds::of(1, 1, 0, 1));
+    let bounds = Bounds::of(1, 1, 0, 1);
+    search_to_the_last_state(by_tier(bounds.orderly(), bounds));
 }
 
 /// Two terms, two proposals, one crash with a restart: so many states, and not one that is left out.
@@ -90,12 +93,19 @@ fn two_terms_with_writes_and_a_crash_are_safe_as_far_as_the_search_goes() {
         .checker()
         .threads(THREADS)
         .timeout(PATIENCE)
-        .target_state_count(if long { 300_000_000 } else { 15_000_000 })
+        .target_state_count(if long {
+            300_000_000
+        } else {
+            by_tier(1_500_000, 15_000_000)
+        })
         .spawn_dfs()
         .join();
     report(bounds, begun, &checker);
     nothing_breaks(&checker);
-    assert!(checker.unique_state_count() >= 1_000_000, "too few states");
+    assert!(
+        checker.unique_state_count() >= by_tier(100_000, 1_000_000),
+        "too few states"
+    );
 }
 
 /// The same space holds what it is there for: runs drawn by chance meet it all.

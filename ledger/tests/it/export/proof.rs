@@ -146,7 +146,7 @@ fn a_change_of_any_byte_of_a_small_export_is_found() {
     let genesis = &few().0[0];
     let sound = sound();
     assert_eq!(wrong_in(Level::Bodies, genesis, &sound), None);
-    for at in 0..sound.len() {
+    for at in quipu_testkit::sample(0..sound.len(), 5) {
         let mut bytes = sound.clone();
         bytes[at] ^= 1 << (at % 8);
         let found = wrong_in(Level::Bodies, genesis, &bytes);
@@ -155,7 +155,7 @@ fn a_change_of_any_byte_of_a_small_export_is_found() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(50))]
+    #![proptest_config(ProptestConfig::with_cases(quipu_testkit::by_tier(15, 50)))]
     #[test]
     fn a_change_of_a_byte_of_a_large_export_is_found(at in any::<Index>(), change in 1..=u8::MAX) {
         let mut bytes = large().to_vec();

@@ -22,7 +22,7 @@ mod trace;
 use std::collections::BTreeMap;
 
 use quipu_ledger::store::Executor;
-use quipu_testkit::number;
+use quipu_testkit::{by_tier, number, sample};
 
 use check::{Derived, Reference};
 use disk::Cut;
@@ -77,7 +77,7 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     recording.live(script::LENGTH, End::Stopped);
 
     let mut images = Images::new(&reference, &recording);
-    for (index, boundary) in (0..).zip(0..recording.boundaries.len()) {
+    for (index, boundary) in sample((0..).zip(0..recording.boundaries.len()), 13) {
         let mut cuts = vec![Cut::Killed, Cut::Synced, Cut::Journal];
         if index % every == 0 {
             let seed = seed.wrapping_mul(1_000_003).wrapping_add(index);

@@ -112,7 +112,7 @@ fn operation() -> impl Strategy<Value = Operation> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(24) })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(quipu_testkit::by_tier(6, 24)) })]
 
     #[test]
     fn every_key_is_proven_at_every_height_as_a_map_with_history_has_it(
@@ -224,7 +224,7 @@ fn chain_put(chain: &mut Chain, key: &str, value: &str) -> quipu_ledger::transac
 #[test]
 fn a_proof_among_a_million_keys_is_short() {
     let mut chain = Chain::founded(1);
-    let keys: Vec<String> = (0..1_000_000)
+    let keys: Vec<String> = (0..quipu_testkit::by_tier(100_000, 1_000_000))
         .map(|number| format!("{:07}", number * 7 % 1_000_003))
         .collect();
     for block in keys.chunks(30 * 1024) {

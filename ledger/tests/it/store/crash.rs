@@ -14,7 +14,6 @@ use super::{append, assert_equal, create};
 use crate::model::{self, BlockPlan, Model, TransactionPlan};
 
 const DIR: &str = "QUIPU_TEST_STORE";
-const BLOCKS: usize = 1_200;
 
 /// So little memory that families are flushed all the time.
 pub(crate) fn tiny() -> StoreOptions {
@@ -49,7 +48,7 @@ pub(crate) fn chain() -> (Membership, Vec<Block>) {
             },
         }
     };
-    let plans: Vec<BlockPlan> = (0..BLOCKS)
+    let plans: Vec<BlockPlan> = (0..quipu_testkit::by_tier(600, 1_200))
         .map(|number| BlockPlan {
             pause_ms: 40,
             opening: number % 97 == 50,

@@ -78,7 +78,7 @@ fn assert_known(store: &Store, model: &Model, blocks: &[Block]) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(ProptestConfig::with_cases(quipu_testkit::by_tier(8, 40)))]
 
     #[test]
     fn the_store_equals_the_model_over_restarts(

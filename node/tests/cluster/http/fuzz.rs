@@ -3,6 +3,8 @@
 
 use std::process::Command;
 
+use quipu_testkit::by_tier;
+
 use super::Served;
 
 /// What is checked of each answer.
@@ -37,8 +39,20 @@ fn every_answer_is_one_that_the_description_has() {
         "\"path.id\" = \"{}\"\n\"path.namespace\" = \"default\"\n\"path.key\" = \"key\"\n",
         known.id()
     );
-    let all = ["--phases", "examples,coverage,fuzzing", "--max-examples", "25"];
-    let there = ["--phases", "fuzzing", "--mode", "positive", "--max-examples", "10"];
+    let all = [
+        "--phases",
+        "examples,coverage,fuzzing",
+        "--max-examples",
+        by_tier("5", "25"),
+    ];
+    let there = [
+        "--phases",
+        "fuzzing",
+        "--mode",
+        "positive",
+        "--max-examples",
+        by_tier("3", "10"),
+    ];
     for (config, phases) in [(patience.clone(), all.as_slice()), (patience + &names, &there)] {
         std::fs::write(folder.path().join("config.toml"), config).unwrap();
         let url = format!("http://{}/openapi.json", served.address);

@@ -88,7 +88,7 @@ fn one_seed_is_one_run() {
         };
         simulate_for(seed, RUN_MS, chosen).report.hash
     };
-    for seed in 1..=10 {
+    for seed in 1..=by_tier(3, 10) {
         assert_eq!(run(seed, false), run(seed, true), "seed {seed}");
     }
     assert_ne!(run(1, false), run(9, false));

@@ -41,6 +41,15 @@ pub(super) fn environment(target: &Path) -> Environment {
         .collect()
 }
 
+/// The folder of the real `python3`. Tests start it hundreds of times, and a shim like pyenv's takes longer than it.
+pub(super) fn folder() -> Option<PathBuf> {
+    let program = PathBuf::from(command::answer("python3", ["-c", "import sys; print(sys.executable)"])?);
+    let folder = program.parent().filter(|folder| folder.join("python3").is_file())?;
+    // A system folder must not move to the front of the PATH, where it would hide other programs.
+    let on_path = std::env::split_paths(&std::env::var_os("PATH")?).any(|listed| listed == folder);
+    (!on_path).then(|| folder.to_owned())
+}
+
 /// Lays the packages into the target folder.
 pub(super) fn install(target: &Path) {
     super::pip_install(&packages(target), &PACKAGES);

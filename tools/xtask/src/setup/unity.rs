@@ -30,6 +30,22 @@ mod tests {
 
     use super::*;
 
+    /// ccache runs the first `c++` on the `PATH` other than itself, which must not be the wrapper.
+    #[test]
+    fn the_next_compiler_does_not_see_the_wrapper() {
+        let dir = tempfile::tempdir().unwrap();
+        let (folder, next) = (install(dir.path()).unwrap(), dir.path().to_owned());
+        std::os::unix::fs::symlink("/usr/bin/printenv", next.join("c++")).unwrap();
+        let (_, path) = super::super::path_with(&[folder.clone(), next.clone()]);
+        let output = Command::new("sh")
+            .args(["-c", "c++ PATH"])
+            .env("PATH", path)
+            .output()
+            .unwrap();
+        let seen = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(seen.split(':').next().map(Path::new), Some(next.as_path()));
+    }
+
     #[test]
     fn every_listed_file_is_compiled_exactly_once_and_others_pass_through() {
         let dir = tempfile::Builder::new().prefix("with space").tempdir().unwrap();

@@ -11,10 +11,9 @@ group_size=20
 # The build script runs in the folder of librocksdb-sys, and compiles the files that are listed here.
 sources=rocksdb_lib_sources.txt
 
-# The real compiler is the first `c++` on the PATH that is not this script.
-compiler=$(IFS=:; for folder in $PATH; do
-    if [ -x "$folder/c++" ] && ! cmp -s "$folder/c++" "$0"; then echo "$folder/c++"; break; fi
-done)
+# Take this script off the PATH. Otherwise `c++` below, or a ccache behind it, would call the script again.
+PATH=$(IFS=:; for folder in $PATH; do cmp -s "$folder/c++" "$0" || printf '%s:' "$folder"; done)
+PATH=${PATH%:}
 
 source= object= previous=
 for argument; do
@@ -22,7 +21,7 @@ for argument; do
     previous=$argument
 done
 if [ ! -f "$sources" ] || ! line=$(grep -nxF -- "${source#rocksdb/}" "$sources"); then
-    exec "$compiler" "$@"
+    exec c++ "$@"
 fi
 
 first=${line%%:*}
@@ -38,4 +37,4 @@ for argument; do
     shift
     if [ "$argument" = "$source" ]; then set -- "$@" "$group"; else set -- "$@" "$argument"; fi
 done
-exec "$compiler" "$@"
+exec c++ "$@"

@@ -90,11 +90,7 @@ impl Session {
 fn write_browser(root: &Path, folder: &Path) -> anyhow::Result<()> {
     let look = root.join("tools/tests/explorer/look.js");
     let script = format!(
-        "#!/bin/sh\n\
-         chromium=$(command -v chromium) || {{\n\
-         echo \"there is no chromium to open $1\"; exit 0\n\
-         }}\n\
-         exec node '{}' \"$chromium\" \"$1\"\n",
+        "#!/bin/sh\nexec node '{}' \"$(command -v chromium)\" \"$1\"\n",
         look.display()
     );
     let program = folder.join("xdg-open");
