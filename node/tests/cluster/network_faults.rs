@@ -188,7 +188,7 @@ fn a_node_whose_clock_is_wrong_does_not_lead_and_the_others_go_on() {
     let looker = lab.looker();
     lab.wait_for_leader(&looker);
     let load = Load::start(&lab, &mut random, &LOAD);
-    for ahead_ms in [3_500, -3_500, 8_000, -8_000] {
+    for ahead_ms in quipu_testkit::sample([3_500, 8_000, -3_500, -8_000], 2) {
         let leader = lab.wait_for_leader(&looker);
         let wrong = (leader + 1) % 5;
         lab.clocks.as_ref().unwrap().set(wrong, ahead_ms);

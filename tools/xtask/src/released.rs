@@ -44,6 +44,8 @@ pub(crate) fn build(root: &Path, environment: &setup::Environment) -> anyhow::Re
         "--bin",
         "quipu-node",
     ]);
+    // CI and a developer's shell differ in this variable, and each change of it would rebuild the release.
+    cargo.env_remove("CARGO_INCREMENTAL");
     command::run(cargo.env("CARGO_TARGET_DIR", &target))?;
     setup::javascript::install_package(&source.join("tools/clients/typescript"), environment);
     Ok(Some([

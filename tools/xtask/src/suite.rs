@@ -227,13 +227,14 @@ impl Suite<'_> {
         }
         self.check("demo", |_| demo::check(root, &programs));
         self.check("metrics, alerts and dashboard", |_| observe::play(root, &programs));
-        self.check("Debian package", |_| package::play(root, &programs));
         Ok(())
     }
 
-    /// The checks of the full tier that need builds of their own.
+    /// The slow end-to-end checks, which only the full tier runs.
     fn installation_and_upgrade(&mut self) -> anyhow::Result<()> {
         let root = self.root;
+        let programs = self.output_folder().join("release");
+        self.check("Debian package", |_| package::play(root, &programs));
         self.check("install from a git URL", |suite| {
             install::check(root, &suite.environment)
         });
