@@ -259,13 +259,25 @@ pub(crate) async fn carry_out(
 ) -> Result<Height, Failure> {
     let client = session.towards(&before.membership)?;
     let until = Instant::now().checked_add(wait).unwrap_or_else(Instant::now);
-    let done = follow(&client, before, signed, until).await;
+    let read = async |wait| {
+        let now = InForce::read(&client, wait).await?;
+        Ok((now.block.header().height, now.request()))
+    };
+    let send = async |wait| send(&client, signed, wait).await;
+    let done = follow(before.block.header().height, signed.request.hash(), until, read, send).await;
     client.close().await;
     done
 }
 
-async fn follow(client: &Client, before: &InForce, signed: &SignedRequest, until: Instant) -> Result<Height, Failure> {
-    let hash = signed.request.hash();
+/// Sends the request `hash`, which builds on the membership block at `before`, until its outcome is known. `read`
+/// returns the height of the membership in force and its [`InForce::request`].
+async fn follow(
+    before: Height,
+    hash: Hash,
+    until: Instant,
+    mut read: impl AsyncFnMut(Duration) -> Result<(Height, Option<(Hash, bool)>), Failure>,
+    mut send: impl AsyncFnMut(Duration) -> Result<Option<Failure>, Failure>,
+) -> Result<Height, Failure> {
     let mut refused = None;
     loop {
         let left = until.saturating_duration_since(Instant::now());
@@ -279,16 +291,20 @@ async fn follow(client: &Client, before: &InForce, signed: &SignedRequest, until
                 .hint("see `quipu node list`, and whether enough nodes run: `quipu network status`")
             }));
         }
-        let now = InForce::read(client, left).await?;
-        let height = now.block.header().height;
-        match now.request() {
+        let (height, request) = read(left).await?;
+        match request {
             Some((request, true)) if request == hash => return Ok(height),
             Some((request, false)) if request == hash => {}
-            _ if height > before.block.header().height => {
+            _ if height > before => {
                 let text = format!("another change came first, in block {height}; nothing came of this one");
                 return Err(Failure::new(Exit::Rejected, "overtaken", text).hint("ask for it again"));
             }
-            _ => refused = send(client, signed, left).await?,
+            _ => match send(left).await {
+                Ok(passing) => refused = passing,
+                // An earlier send can take effect between the read and this send, which is then refused as stale.
+                Err(_) if read(left).await.is_ok_and(|(height, _)| height > before) => {}
+                Err(failure) => return Err(failure),
+            },
         }
         sleep(LOOK).await;
     }
@@ -312,5 +328,29 @@ async fn send(client: &Client, signed: &SignedRequest, wait: Duration) -> Result
         }
         Answer::Unavailable(unavailable) => Ok(Some(unavailable.into())),
         other => Err(unexpected(&other)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Follows a request whose every send is refused, while reads find these membership heights in turn.
+    fn follow_refused(heights: &[u64]) -> Result<Height, Failure> {
+        let hash = Hash::ZERO;
+        let mut heights = heights.iter().copied();
+        let read = async |_| {
+            let height = heights.next().unwrap();
+            Ok((Height(height), (height > 0).then_some((hash, true))))
+        };
+        let send = async |_| Err(Failure::general("invalid_change", "stale"));
+        let until = Instant::now().checked_add(Duration::from_secs(60)).unwrap();
+        crate::session::block_on(follow(Height(0), hash, until, read, send))
+    }
+
+    #[test]
+    fn a_change_that_took_effect_while_it_was_sent_again_is_not_reported_as_refused() {
+        assert_eq!(follow_refused(&[0, 7, 7]), Ok(Height(7)));
+        assert_eq!(follow_refused(&[0, 0]).unwrap_err().code, "invalid_change");
     }
 }

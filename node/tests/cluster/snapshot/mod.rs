@@ -141,6 +141,18 @@ async fn status(client: &Client, slot: Slot) -> Option<NodeStatus> {
     }
 }
 
+/// Asks one node, and asks again while an election is under way.
+async fn call_with_leader(client: &Client, slot: Slot, call: &Call) -> Answer {
+    let begin = Instant::now();
+    loop {
+        let answer = client.call_node(slot, call.clone(), WAIT).await.unwrap();
+        if !matches!(answer, Answer::Unavailable(Unavailable::NoLeader)) || begin.elapsed() > WAIT {
+            return answer;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 async fn until(network: &Processes, client: &Client, slot: Slot, what: &str, wanted: impl Fn(&NodeStatus) -> bool) {
     let begin = Instant::now();
     loop {
@@ -205,7 +217,7 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
         let early = Call::Block {
             height: Some(Height(3)),
         };
-        let answer = newcomer.call_node(slot, early.clone(), WAIT).await.unwrap();
+        let answer = call_with_leader(&newcomer, slot, &early).await;
         let unknown = matches!(answer, Answer::Unavailable(Unavailable::NotKnownHere { .. }));
         assert!(unknown || matches!(answer, Answer::Block { .. }), "{answer:?}");
         println!("unknown at first: {unknown}");
@@ -214,7 +226,7 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
             status.arriving.is_none()
         })
         .await;
-        let answer = newcomer.call_node(slot, early, WAIT).await.unwrap();
+        let answer = call_with_leader(&newcomer, slot, &early).await;
         assert!(matches!(answer, Answer::Block { block: Some(_), .. }), "{answer:?}");
         println!("{} writes went on meanwhile", load.end().await);
         let founders = network.genesis.membership().nodes.iter().map(|node| node.slot);
