@@ -2,6 +2,9 @@
 //!
 //! Order: flag, environment, file, default. Unknown fields are errors: a mistyped name must not be ignored.
 
+mod extra;
+mod timing;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -11,6 +14,8 @@ use quipu_ledger::limits::MIN_FREE_BYTES;
 use quipu_ledger::store::StoreOptions;
 use serde::{Deserialize, Serialize};
 
+pub use self::extra::ExtraSections;
+pub use self::timing::Timing;
 use crate::client::Endpoint;
 use crate::http;
 use crate::operations::Operations;
@@ -258,6 +263,33 @@ pub enum ConfigError {
     },
 }
 
+/// Reads and checks all sections of the configuration in a node's directory.
+///
+/// # Errors
+/// [`ConfigError`] names the file and the field.
+pub fn read_all(dir: &Path) -> Result<(ConfigFile, ExtraSections), ConfigError> {
+    let path = dir.join(CONFIG_FILE);
+    let failed = |source: std::io::Error| match source.kind() {
+        std::io::ErrorKind::NotFound => ConfigError::NoConfig { dir: dir.to_owned() },
+        _ => ConfigError::Read {
+            path: path.clone(),
+            source,
+        },
+    };
+    let length = std::fs::metadata(&path).map_err(failed)?.len();
+    if length > MAX_CONFIG_BYTES {
+        return Err(ConfigError::TooLong { path, length });
+    }
+    let text = std::fs::read_to_string(&path).map_err(failed)?;
+    let invalid = |message: String| ConfigError::Invalid {
+        path: path.clone(),
+        message,
+    };
+    let (config, extra) = extra::parse(&text).map_err(invalid)?;
+    config.check().and_then(|()| extra.check()).map_err(invalid)?;
+    Ok((config, extra))
+}
+
 impl ConfigFile {
     /// The usual configuration for an address.
     #[must_use]
@@ -295,26 +327,7 @@ impl ConfigFile {
     /// # Errors
     /// [`ConfigError`] names the file and the field.
     pub fn read(dir: &Path) -> Result<Self, ConfigError> {
-        let path = dir.join(CONFIG_FILE);
-        let failed = |source: std::io::Error| match source.kind() {
-            std::io::ErrorKind::NotFound => ConfigError::NoConfig { dir: dir.to_owned() },
-            _ => ConfigError::Read {
-                path: path.clone(),
-                source,
-            },
-        };
-        let length = std::fs::metadata(&path).map_err(failed)?.len();
-        if length > MAX_CONFIG_BYTES {
-            return Err(ConfigError::TooLong { path, length });
-        }
-        let text = std::fs::read_to_string(&path).map_err(failed)?;
-        let invalid = |message: String| ConfigError::Invalid {
-            path: path.clone(),
-            message,
-        };
-        let config: Self = toml::from_str(&text).map_err(|error| invalid(error.to_string()))?;
-        config.check().map_err(invalid)?;
-        Ok(config)
+        read_all(dir).map(|(config, _)| config)
     }
 
     /// The file's text.

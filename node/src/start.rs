@@ -26,10 +26,9 @@ use quipu_ledger::store::{Executor, LogChange, Store, StoreError, Workers};
 use self::kept::Kept;
 use self::parts::Parts;
 use crate::clock::{SystemEntropy, Ticks};
-use crate::config::{ConfigError, ConfigFile, DATA_DIR, GENESIS_FILE, KEY_FILE, NEXT_KEY_FILE};
+use crate::config::{self, ConfigError, ConfigFile, DATA_DIR, ExtraSections, GENESIS_FILE, KEY_FILE, NEXT_KEY_FILE};
 use crate::http::{self, HttpError};
 use crate::init::{self, InitError};
-use crate::limits::ENGINE_SETTINGS;
 use crate::logs::LogFilter;
 use crate::network::NetworkError;
 use crate::operations::Server;
@@ -164,6 +163,8 @@ pub struct Prepared {
     pub dir: PathBuf,
     /// Its configuration.
     pub config: ConfigFile,
+    /// The sections of its configuration that `config` does not have.
+    pub extra: ExtraSections,
     /// The network.
     pub genesis: Genesis,
     /// The data directory's.
@@ -187,7 +188,7 @@ impl Prepared {
 /// # Errors
 /// [`StartError`] says which file is wrong and what to do.
 pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<Prepared, StartError> {
-    let config = ConfigFile::read(dir)?;
+    let (config, extra) = config::read_all(dir)?;
     // Now: a new node serves HTTP only once it has joined, which may take hours.
     let served = [
         config.http.as_ref().and_then(|http| http.tls.as_ref()),
@@ -221,6 +222,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<Prepared, StartEr
     Ok(Prepared {
         dir: dir.to_owned(),
         config,
+        extra,
         genesis,
         incarnation,
         key,
@@ -279,7 +281,7 @@ async fn take_part(
         node: &place.node,
         keys: &place.keys,
         watermark: kept.watermark,
-        settings: ENGINE_SETTINGS,
+        settings: prepared.extra.timing.engine_settings(),
     };
     let restart =
         restore::read(&store, executor.executed(), &begins, ticks.now(), &mut SystemEntropy).map_err(failed)?;

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quipu_node::config::ExtraSections;
 use quipu_node::init;
 use quipu_node::operations::metrics::CATALOGUE;
 
@@ -138,6 +139,11 @@ fn configuration() -> String {
         item: &file,
     };
     describe(&mut page, &whole, &defaults, &known);
+    let defaults = toml::Table::try_from(ExtraSections::default()).unwrap();
+    for field in &known["ExtraSections"].fields {
+        let section = held(field, "", &known).unwrap();
+        describe(&mut page, &section, defaults[&section.path].as_table().unwrap(), &known);
+    }
     page
 }
 

@@ -1,0 +1,80 @@
+//! Sections of `node.toml` that are not fields of [`ConfigFile`].
+//!
+//! Outside code can build a `ConfigFile`, so it cannot gain fields. New top-level sections go into [`ExtraSections`].
+
+use serde::{Deserialize, Serialize};
+use toml::de::{DeTable, Deserializer};
+
+use super::{ConfigFile, Timing};
+
+/// The name of each field of [`ExtraSections`].
+const SECTIONS: &[&str] = &["timing"];
+
+/// The sections of `node.toml` that [`ConfigFile`] does not have. Each is optional.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct ExtraSections {
+    /// Election and heartbeat times.
+    pub timing: Timing,
+}
+
+impl ExtraSections {
+    pub(super) fn check(&self) -> Result<(), String> {
+        self.timing.check()
+    }
+}
+
+/// Parses the text of `node.toml`. An error shows the line that it is about.
+pub(super) fn parse(text: &str) -> Result<(ConfigFile, ExtraSections), String> {
+    let located = |mut error: toml::de::Error| {
+        error.set_input(Some(text));
+        error.to_string()
+    };
+    let mut base = DeTable::parse(text).map_err(located)?;
+    let mut extra = base.clone();
+    base.get_mut()
+        .retain(|name, _| !SECTIONS.contains(&name.get_ref().as_ref()));
+    extra
+        .get_mut()
+        .retain(|name, _| SECTIONS.contains(&name.get_ref().as_ref()));
+    let base = ConfigFile::deserialize(Deserializer::from(base)).map_err(located)?;
+    let extra = ExtraSections::deserialize(Deserializer::from(extra)).map_err(located)?;
+    Ok((base, extra))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LISTEN: &str = "listen = \"127.0.0.1:7400\"\n";
+
+    #[test]
+    fn every_extra_section_is_read_from_the_file() {
+        let sections = toml::to_string(&ExtraSections::default()).unwrap();
+        assert_eq!(parse(&format!("{LISTEN}{sections}")).unwrap(), parse(LISTEN).unwrap());
+        let (_, extra) = parse(&format!("{LISTEN}[timing]\nelection_ms = 1500\n")).unwrap();
+        assert_eq!(extra.timing.election_ms, 1500);
+    }
+
+    #[test]
+    fn an_error_in_either_part_names_its_line() {
+        for wrong in ["[timing]\nelection = 1\n", "[memory]\ncache = 1\n"] {
+            let error = parse(&format!("{LISTEN}{wrong}")).unwrap_err();
+            assert!(error.contains("line 3") && error.contains("unknown field"), "{error}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_timing_is_refused_or_gives_usable_engine_settings(election in 0..20_000_u64, heartbeat in 0..4_000_u64) {
+            let text = format!("{LISTEN}[timing]\nelection_ms = {election}\nheartbeat_ms = {heartbeat}\n");
+            let (_, extra) = parse(&text).unwrap();
+            if extra.check().is_ok() {
+                let engine = extra.timing.engine_settings();
+                assert!(engine.heartbeat_ms > 0 && engine.election_min_ms / engine.heartbeat_ms >= 4);
+                assert!(engine.election_min_ms < engine.election_max_ms && engine.election_max_ms < engine.stall_ms);
+            }
+        }
+    }
+}

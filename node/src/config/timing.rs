@@ -1,0 +1,67 @@
+//! The `[timing]` section of `node.toml`, and the timeouts that scale with it.
+
+use quipu_consensus::engine::Settings;
+use serde::{Deserialize, Serialize};
+
+use crate::limits::{ENGINE_SETTINGS, TICK_MS};
+
+/// Range of `election_ms`.
+const ELECTION_MS: std::ops::RangeInclusive<u64> = 100..=10_000;
+/// An election timeout spans at least this many heartbeats.
+const HEARTBEATS_PER_ELECTION: u64 = 4;
+
+/// Election and heartbeat times. The defaults suit round trips of up to about 50 ms. Use the same values on all nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[non_exhaustive]
+pub struct Timing {
+    /// A follower starts an election after hearing no leader for a random time between this and twice this, in
+    /// milliseconds: 100 to 10000.
+    pub election_ms: u64,
+    /// Interval between the leader's heartbeats, in milliseconds: from 10 to a quarter of `election_ms`.
+    pub heartbeat_ms: u64,
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self {
+            election_ms: ENGINE_SETTINGS.election_min_ms,
+            heartbeat_ms: ENGINE_SETTINGS.heartbeat_ms,
+        }
+    }
+}
+
+impl Timing {
+    /// The settings of the ordering engine.
+    pub(crate) fn engine_settings(&self) -> Settings {
+        Settings {
+            election_min_ms: self.election_ms,
+            election_max_ms: self.election_ms.saturating_mul(2),
+            heartbeat_ms: self.heartbeat_ms,
+            stall_ms: self.scaled(ENGINE_SETTINGS.stall_ms),
+            hello_wait_ms: self.scaled(ENGINE_SETTINGS.hello_wait_ms),
+            ..ENGINE_SETTINGS
+        }
+    }
+
+    /// Lengthens a timeout that was chosen for the default election timeout in proportion. It never gets shorter.
+    pub(crate) fn scaled(&self, default_ms: u64) -> u64 {
+        let scaled = default_ms.saturating_mul(self.election_ms) / ENGINE_SETTINGS.election_min_ms;
+        scaled.max(default_ms)
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        if !ELECTION_MS.contains(&self.election_ms) {
+            let (least, most) = ELECTION_MS.into_inner();
+            return Err(format!("timing.election_ms: give {least} to {most}"));
+        }
+        let most = self.election_ms / HEARTBEATS_PER_ELECTION;
+        if !(TICK_MS..=most).contains(&self.heartbeat_ms) {
+            return Err(format!(
+                "timing.heartbeat_ms: give {TICK_MS} to {most} (a quarter of timing.election_ms), so that a few late \
+                 heartbeats do not start an election"
+            ));
+        }
+        Ok(())
+    }
+}
