@@ -3,6 +3,7 @@
 //! Outside code can build a `ConfigFile`, so it cannot gain fields. New top-level sections go into [`ExtraSections`].
 
 use serde::{Deserialize, Serialize};
+use toml::Spanned;
 use toml::de::{DeTable, Deserializer};
 
 use super::{ConfigFile, Timing};
@@ -32,12 +33,8 @@ pub(super) fn parse(text: &str) -> Result<(ConfigFile, ExtraSections), String> {
         error.to_string()
     };
     let mut base = DeTable::parse(text).map_err(located)?;
-    let mut extra = base.clone();
-    base.get_mut()
-        .retain(|name, _| !SECTIONS.contains(&name.get_ref().as_ref()));
-    extra
-        .get_mut()
-        .retain(|name, _| SECTIONS.contains(&name.get_ref().as_ref()));
+    let moved = SECTIONS.iter().filter_map(|name| base.get_mut().remove_entry(*name));
+    let extra = Spanned::new(0..0, moved.collect::<DeTable<'_>>());
     let base = ConfigFile::deserialize(Deserializer::from(base)).map_err(located)?;
     let extra = ExtraSections::deserialize(Deserializer::from(extra)).map_err(located)?;
     Ok((base, extra))
