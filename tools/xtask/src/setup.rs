@@ -10,8 +10,10 @@ mod needs;
 mod python;
 mod unity;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
@@ -100,11 +102,18 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
     Ok(environment)
 }
 
-/// The environment in which Python and Node.js find what was installed for them. Installs nothing.
+/// The environment in which Python and Node.js find what was installed for them. Installs nothing. Call it after
+/// [`prepare`]: finding the interpreters takes about a second, so it is done once in a process.
 pub(crate) fn of_programs(target: &Path) -> Environment {
-    let mut environment = python::environment(target);
-    environment.push(path_with(&interpreters(target)));
-    environment
+    static FOUND: Mutex<BTreeMap<PathBuf, Environment>> = Mutex::new(BTreeMap::new());
+    let find = || {
+        python::environment(target)
+            .into_iter()
+            .chain([path_with(&interpreters(target))])
+            .collect()
+    };
+    let mut found = FOUND.lock().unwrap_or_else(PoisonError::into_inner);
+    found.entry(target.to_owned()).or_insert_with(find).clone()
 }
 
 /// Folders with Node.js and Python that belong first on the `PATH`.
