@@ -8,6 +8,8 @@
 mod assemble;
 mod certification;
 mod fault;
+#[cfg(feature = "store")]
+mod membership;
 mod proven;
 mod voters;
 #[cfg(feature = "store")]

@@ -18,7 +18,6 @@ use quipu_ledger::store::{Store, StoreError};
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
 
 use crate::client_protocol::{Answer, Receipt, Rejection, Unavailable};
-use crate::clock;
 use crate::door::{Admission, Bringer, Inside};
 use crate::members::Members;
 use crate::stages::Stages;
@@ -98,7 +97,7 @@ impl Admitter {
         let rules = Rules {
             network: self.store.network(),
             membership: &self.members.now(),
-            now: clock::wall().max(self.status.executed_time()),
+            now: self.status.time().max(self.status.executed_time()),
         };
         let read = |Admission { bytes, bringer, .. }| unless_refused(rules.read(bytes), bringer);
         let read: Vec<_> = batch.into_iter().filter_map(read).collect();

@@ -59,7 +59,9 @@ impl Watch {
             last = Some(tip);
             pause = pause.saturating_mul(2).min(LATE);
             let membership = self.members.now();
-            let Ok(mut suppliers) = Suppliers::new(&membership, self.slot, &self.key) else {
+            let Ok(mut suppliers) =
+                Suppliers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key)
+            else {
                 continue;
             };
             let begins_again =

@@ -34,6 +34,8 @@ pub const MAX_WAITING_REQUESTS: usize = 4096;
 pub const MEASURES_VERSION: u16 = 2;
 /// Most entries in one page of a scan or a history.
 pub const MAX_PAGE_ENTRIES: u32 = 1000;
+/// As the id in [`Call::Prove`], asks for an encoded `Certification` of the newest certified block, not for a receipt.
+pub const MEMBERSHIP_PROOF: TransactionId = TransactionId(Hash::from_bytes(*b"quipu membership proof, format 1"));
 
 /// A call with its number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -365,7 +365,7 @@ impl ClientService {
             self.store.check_known(Height::ZERO, Height(u64::MAX))?;
             return Ok(Answer::Never { height });
         }
-        if clock::wall() >= expires_at {
+        if self.status.time() >= expires_at {
             let _busy = self
                 .events
                 .try_send(RunEvent::Replica(Event::Expire { time: expires_at }));

@@ -43,7 +43,7 @@ const MIB: usize = 1024 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigFile {
-    /// UDP address to listen on for peers and clients.
+    /// UDP address to listen on for peers and clients. `[::]:PORT` listens on every interface, with IPv4 and IPv6.
     pub listen: SocketAddr,
     /// Log filter, as in `RUST_LOG`.
     #[serde(default = "default_log")]
@@ -63,8 +63,8 @@ pub struct ConfigFile {
     /// How blocks are executed.
     #[serde(default)]
     pub execution: Execution,
-    /// Seed nodes, each as `KEY@host:port`. They are asked for the current membership if none of the nodes listed in
-    /// the genesis or in this node's chain is still available.
+    /// Addresses of other nodes, each as `KEY@host:port`. One with the key of a known node is dialled in addition to
+    /// that node's address in the chain. All are asked for the membership if this node is new to the network.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub contacts: Vec<Contact>,
     /// Copies of the store.

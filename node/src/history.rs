@@ -47,7 +47,7 @@ impl Historian {
         while self.store.gap().is_some() {
             // Who takes part may have changed since the last round.
             let membership = self.members.now();
-            let suppliers = Suppliers::new(&membership, self.slot, &self.key);
+            let suppliers = Suppliers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key);
             if let Ok(suppliers) = suppliers
                 && let Err(error) = self.round(suppliers, total.get())
             {

@@ -6,7 +6,7 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use quipu_crypto::id::Incarnation;
@@ -186,15 +186,19 @@ pub fn adopt_next_key(dir: &Path) -> Result<(), InitError> {
     sync_dir(dir)
 }
 
-/// Where a node listens that the others reach by `address`: at its port on every interface, but for one that is only
-/// reached from its own machine. None where the address has no port.
+/// The default listen address of a node that is reached at `address`: its port on every interface, or only on loopback
+/// for a loopback address. A host name may have addresses of both IP versions, so it gets the dual-stack `[::]`.
+/// Returns `None` if `address` has no port.
 #[must_use]
 pub fn listen_on(address: &str) -> Option<SocketAddr> {
-    let port = address.rsplit_once(':')?.1.parse().ok()?;
-    if address.starts_with("127.0.0.1:") || address.starts_with("localhost:") {
-        return Some(SocketAddr::from(([127, 0, 0, 1], port)));
-    }
-    Some(SocketAddr::from(([0, 0, 0, 0], port)))
+    let (host, port) = address.rsplit_once(':')?;
+    let ip = match address.parse::<SocketAddr>().map(|address| address.ip()) {
+        Ok(ip) if ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST => ip,
+        Ok(ip) if ip.is_ipv4() => Ipv4Addr::UNSPECIFIED.into(),
+        Err(_) if host == "localhost" => Ipv4Addr::LOCALHOST.into(),
+        _ => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    Some(SocketAddr::new(ip, port.parse().ok()?))
 }
 
 fn public_half(name: &str, address: &str, key: PublicKey, incarnation: Incarnation) -> NodeFile {

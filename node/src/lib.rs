@@ -72,6 +72,7 @@
 //! over before it begins.
 #![forbid(unsafe_code)]
 
+pub mod address;
 pub mod admit;
 pub mod backup;
 pub mod behind;

@@ -15,6 +15,7 @@ use quipu_crypto::key::PublicKey;
 use quipu_ledger::membership::{Membership, Node, NodeRole};
 use tokio::sync::watch;
 
+use crate::config::Contact;
 use crate::network::{Directory, PeerAddress};
 use crate::status;
 
@@ -32,19 +33,30 @@ pub struct Standing {
 
 /// The last committed membership, for whoever asks. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Members(watch::Receiver<Arc<Membership>>);
+pub struct Members {
+    membership: watch::Receiver<Arc<Membership>>,
+    contacts: Arc<[Contact]>,
+}
 
 impl Members {
     /// One that never changes.
     #[must_use]
     pub fn fixed(membership: Arc<Membership>) -> Self {
-        Self(watch::channel(membership).1)
+        Self {
+            membership: watch::channel(membership).1,
+            contacts: Arc::default(),
+        }
     }
 
     /// As it is now.
     #[must_use]
     pub fn now(&self) -> Arc<Membership> {
-        Arc::clone(&self.0.borrow())
+        Arc::clone(&self.membership.borrow())
+    }
+
+    /// The addresses that this node's configuration has for other nodes.
+    pub(crate) fn contacts(&self) -> &[Contact] {
+        &self.contacts
     }
 }
 
@@ -78,6 +90,7 @@ pub struct Roll {
     own: Own,
     members: watch::Sender<Arc<Membership>>,
     directory: watch::Sender<Arc<Directory>>,
+    contacts: Arc<[Contact]>,
     committed: Standing,
     /// The one that follows, while that is not committed.
     next: Option<Arc<Membership>>,
@@ -95,6 +108,7 @@ impl Roll {
             own,
             members: watch::Sender::new(Arc::clone(&committed.membership)),
             directory: watch::Sender::new(Arc::default()),
+            contacts: Arc::default(),
             committed,
             next: None,
             told,
@@ -104,10 +118,20 @@ impl Roll {
         roll
     }
 
+    /// Adds the configured contacts: each is a further address of the node with its key, and is dialled first.
+    pub(crate) fn with_contacts(mut self, contacts: &[Contact]) -> Self {
+        self.contacts = contacts.into();
+        self.tell();
+        self
+    }
+
     /// The last committed membership, now and later.
     #[must_use]
     pub fn members(&self) -> Members {
-        Members(self.members.subscribe())
+        Members {
+            membership: self.members.subscribe(),
+            contacts: Arc::clone(&self.contacts),
+        }
     }
 
     /// Who may connect, now and later.
@@ -175,7 +199,7 @@ impl Roll {
         let nodes: Vec<&Arc<Membership>> = nodes.into_iter().flatten().collect();
         let members = [committed, told].into_iter().flatten();
         let directory = Directory {
-            peers: peers(&nodes, self.own.slot),
+            peers: peers(&nodes, &self.contacts, self.own.slot),
             members: members.flat_map(|membership| callers(membership)).collect(),
         };
         self.directory.send_replace(Arc::new(directory));
@@ -183,13 +207,16 @@ impl Roll {
 }
 
 /// The nodes of all these, each key and address once; the ones that count most first.
-fn peers(memberships: &[&Arc<Membership>], own: Slot) -> Vec<PeerAddress> {
+fn peers(memberships: &[&Arc<Membership>], contacts: &[Contact], own: Slot) -> Vec<PeerAddress> {
     let mut peers = Vec::new();
     // While a node changes its key it still has the outgoing one.
     let nodes = memberships
         .iter()
         .flat_map(|membership| membership.outgoing.iter().chain(&membership.nodes));
-    for peer in nodes.filter(|node| node.slot != own).map(address) {
+    for peer in nodes
+        .filter(|node| node.slot != own)
+        .flat_map(|node| addresses(node, contacts))
+    {
         if !peers.contains(&peer) {
             peers.push(peer);
         }
@@ -206,10 +233,14 @@ fn callers(membership: &Membership) -> impl Iterator<Item = PublicKey> {
         .chain(membership.nodes.iter().map(|node| node.key))
 }
 
-fn address(node: &Node) -> PeerAddress {
-    PeerAddress {
+/// Where to look for a node: at its contacts, then at its address in the chain.
+fn addresses(node: &Node, contacts: &[Contact]) -> impl Iterator<Item = PeerAddress> {
+    let contacts = contacts.iter().map(Contact::endpoint);
+    let overrides = contacts.filter(|contact| contact.key == node.key);
+    let addresses = overrides.map(|contact| contact.address).chain([node.address.clone()]);
+    addresses.map(|address| PeerAddress {
         slot: node.slot,
         key: node.key,
-        address: node.address.clone(),
-    }
+        address,
+    })
 }

@@ -133,22 +133,27 @@ async fn in_time(State(known): State<Known>, visitor: Visitor, request: Request,
 }
 
 async fn alive(State(known): State<Known>) -> Response {
-    verdict("alive", known.health.alive())
+    verdict("alive", known.health.alive(), &[])
 }
 
 async fn ready(State(known): State<Known>) -> Response {
-    verdict("ready", known.health.ready().await)
+    verdict("ready", known.health.ready().await, &known.health.warnings())
 }
 
 /// Yes, or no with the part that fails: for programs that look at the status, and for people.
-fn verdict(question: &str, answer: Result<(), Failing>) -> Response {
-    match answer {
-        Ok(()) => told(StatusCode::OK, &json!({question: true})),
+fn verdict(question: &str, answer: Result<(), Failing>, warnings: &[Failing]) -> Response {
+    let (status, mut answer) = match answer {
+        Ok(()) => (StatusCode::OK, json!({question: true})),
         Err(Failing { part, reason }) => {
             let answer = json!({question: false, "part": part, "reason": reason});
-            told(StatusCode::SERVICE_UNAVAILABLE, &answer)
+            (StatusCode::SERVICE_UNAVAILABLE, answer)
         }
+    };
+    if let Some(answer) = answer.as_object_mut().filter(|_| !warnings.is_empty()) {
+        let warning = |Failing { part, reason }: &Failing| json!({"part": part, "reason": reason});
+        answer.insert("warnings".to_owned(), warnings.iter().map(warning).collect());
     }
+    told(status, &answer)
 }
 
 fn told(status: StatusCode, answer: &Value) -> Response {

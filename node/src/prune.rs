@@ -9,6 +9,7 @@ use std::time::Duration;
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::store::{Store, StoreError};
 
+use crate::clock;
 use crate::config::History;
 use crate::scrub;
 
@@ -38,6 +39,8 @@ fn prune(store: &Store, keep: History) -> Result<Option<Height>, StoreError> {
     let tip = store.tip().height;
     let by_blocks = tip.since(Height(keep.keep_blocks));
     let time = store.header(tip)?.map_or(TimeMs::ZERO, |header| header.time);
+    // One wrong clock, here or in the chain, must not make recent blocks look old.
+    let time = time.min(clock::wall());
     let by_time = time.get().saturating_sub(keep.keep_hours.saturating_mul(HOUR_MS));
     let by_time = store.first_since(TimeMs(by_time))?;
     // One that is not set does not hold the other back.

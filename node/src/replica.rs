@@ -17,6 +17,7 @@ mod follow;
 mod lead;
 mod read;
 mod refused;
+mod time;
 mod waiting;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -44,7 +45,7 @@ use self::read::Reads;
 use self::refused::Refused;
 use self::waiting::Waiting;
 use crate::chain_block::{ChainBlock, to_wire};
-use crate::client_protocol::ClockStatus;
+use crate::config::Timing;
 use crate::keys::Keys;
 use crate::limits::{ENOUGH_TRANSACTIONS, POOL_ROOM};
 use crate::network;
@@ -108,6 +109,7 @@ pub struct Replica {
     /// Time of the last executed block: what expires by then is never executed.
     executed_time: TimeMs,
     clocks: Clocks,
+    timing: Timing,
     /// Whether the engine may campaign, as last told to it.
     may_campaign: bool,
     clock_sent: Tick,
@@ -164,6 +166,7 @@ impl Replica {
             agreement,
             executed_time,
             clocks: Clocks::default(),
+            timing: Timing::default(),
             may_campaign: true,
             clock_sent: Tick(0),
             held: Held::default(),
@@ -177,6 +180,13 @@ impl Replica {
             reads: Reads::default(),
             stopping: false,
         }
+    }
+
+    /// Scales the replica's own timeouts to the election timeout that its engine was given.
+    #[must_use]
+    pub const fn with_timing(mut self, timing: Timing) -> Self {
+        self.timing = timing;
+        self
     }
 
     /// Where the engine stands.
@@ -195,12 +205,6 @@ impl Replica {
     #[must_use]
     pub fn hands_over(&self) -> bool {
         self.leads() && !self.sessions.is_empty()
-    }
-
-    /// How this node's clock stands beside its peers'.
-    #[must_use]
-    pub fn clock(&self) -> ClockStatus {
-        self.clocks.status()
     }
 
     /// Whether more transactions should come in, or enough are here.
@@ -226,6 +230,7 @@ impl Replica {
 
     /// Takes one event.
     pub fn handle(&mut self, moment: &mut Moment<'_>, event: Event, out: &mut Vec<Action>) {
+        self.clocks.observe(moment.now, moment.wall, self.executed_time);
         match event {
             Event::Tick => self.ticked(moment, out),
             Event::PeerUp { peer, session } => self.peer_up(moment, peer, session, out),
@@ -258,7 +263,7 @@ impl Replica {
             Event::ReadHeight { from, session, .. } | Event::Clock { from, session, .. }
                 if self.sessions.get(&from) != Some(&session) => {}
             Event::ReadHeight { number, height, .. } => self.read_height(moment, number, height, out),
-            Event::Clock { from, time, .. } => self.clocks.heard(from, time, moment.wall),
+            Event::Clock { from, time, .. } => self.clock_reported(from, time, moment.now),
             Event::Expire { time } => self.ask_for_block_at(time, out),
             Event::Persisted { seq } => {
                 self.unsynced = self.unsynced.saturating_sub(1);
@@ -313,6 +318,7 @@ impl Replica {
     /// Lets what can go on go on: call it after each batch of events. Cuts a block where one is due (see `lead`), hands
     /// committed blocks to the executor, sends what was gathered.
     pub fn flow(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+        self.clocks.observe(moment.now, moment.wall, self.executed_time);
         self.count_own_signature(moment, out);
         self.end_change(moment, out);
         self.cut_blocks(moment, out);
@@ -329,21 +335,7 @@ impl Replica {
     }
 
     fn ticked(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
-        // Without one of its keys it could not open a term: its own vote would not count everywhere.
-        let membership = self.chain.tip().membership();
-        let signs = self.keys.suffice(self.slot, membership);
-        let sound = !self.stopping && signs && self.clocks.may_lead(membership.voters().count());
-        if sound != self.may_campaign {
-            self.may_campaign = sound;
-            self.feed(moment, Input::MayCampaign(sound), out);
-        }
-        if moment.now.0.saturating_sub(self.clock_sent.0) >= crate::limits::CLOCK_INTERVAL_MS {
-            self.clock_sent = moment.now;
-            let sessions: Vec<_> = self.sessions.iter().map(|(peer, session)| (*peer, *session)).collect();
-            for (peer, session) in sessions {
-                self.tell_standing(moment, peer, session, out);
-            }
-        }
+        self.check_clock(moment, out);
         self.feed(moment, Input::Tick, out);
         self.certify_last(moment, out);
         if self.stopping {
@@ -351,12 +343,6 @@ impl Replica {
         }
         self.expire_waiting(moment, out);
         self.expire_reads(moment, out);
-    }
-
-    /// Now and then, and to whoever comes: this node's clock, and the newest certificate.
-    fn tell_standing(&self, moment: &Moment<'_>, to: Slot, session: SessionId, out: &mut Vec<Action>) {
-        out.push(frame(to, session, &PeerFrame::Clock { time: moment.wall }));
-        self.tell_certificate(to, session, out);
     }
 
     fn message(

@@ -13,6 +13,7 @@ use quipu_ledger::result::{Outcome, TransactionResult};
 use tokio::sync::watch;
 
 use crate::client_protocol::NodeStatus;
+use crate::clock;
 
 /// Executed blocks that are kept in memory, so that whoever follows the chain need not read each from the disk.
 const RECENT: usize = 8;
@@ -29,6 +30,8 @@ pub struct SharedStatus {
     began: Instant,
     /// When the loop last turned, in ms since `began`.
     turned: AtomicU64,
+    /// The replica's estimate of the time at `began`; 0 until the loop has turned.
+    began_time: AtomicU64,
     applied: AtomicU64,
     failed: AtomicU64,
     leader_changes: AtomicU64,
@@ -48,6 +51,7 @@ impl SharedStatus {
             certified,
             began: Instant::now(),
             turned: AtomicU64::new(0),
+            began_time: AtomicU64::new(0),
             applied: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             leader_changes: AtomicU64::new(0),
@@ -56,8 +60,30 @@ impl SharedStatus {
 
     /// The loop has turned.
     pub fn turn(&self) {
-        let now = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.turned.store(now, Ordering::Relaxed);
+        self.turned.store(self.age_ms(), Ordering::Relaxed);
+    }
+
+    fn age_ms(&self) -> u64 {
+        u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Publishes the replica's estimate of the time now.
+    pub(crate) fn set_time(&self, time: TimeMs) {
+        let began = time.get().saturating_sub(self.age_ms());
+        self.began_time.store(began, Ordering::Relaxed);
+    }
+
+    /// The time now by the replica's estimate, which is right even if this node's wall clock alone is wrong.
+    pub(crate) fn time(&self) -> TimeMs {
+        match self.began_time.load(Ordering::Relaxed) {
+            0 => clock::wall(),
+            began => TimeMs(began).plus(self.age_ms()),
+        }
+    }
+
+    /// How far the last executed block is ahead of [`Self::time`], in ms; 0 if it is not.
+    pub(crate) fn chain_ahead_ms(&self) -> u64 {
+        self.executed_time().since(self.time())
     }
 
     /// How long ago the loop turned last: some 10 ms, or it is stuck.

@@ -22,8 +22,9 @@ use quipu_ledger::store::Store;
 pub use self::outside::{Lines, Outside};
 use crate::client::{ClientError, Endpoint};
 use crate::client_protocol::{Answer, Call, NodeStatus, Supply, SupplyCall, Unavailable};
+use crate::config::Contact;
 
-/// How long one of them may take for an answer.
+/// How long one of them may take for an answer, unless the answer is arriving.
 const ASK: Duration = Duration::from_secs(15);
 /// How long one may say that it is not ready yet, before the next one's turn comes: an image of a large state takes a
 /// while.
@@ -55,9 +56,19 @@ impl Suppliers {
     /// # Errors
     /// Where there is no other node, or no thread for it.
     pub fn new(membership: &Membership, own: Slot, key: &SecretKey) -> Result<Self, ClientError> {
+        Self::with_contacts(membership, &[], own, key)
+    }
+
+    /// The same, with the configured addresses of these nodes.
+    pub(crate) fn with_contacts(
+        membership: &Membership,
+        contacts: &[Contact],
+        own: Slot,
+        key: &SecretKey,
+    ) -> Result<Self, ClientError> {
         let nodes = membership.nodes.iter().filter(|node| node.slot != own);
         let peers: Vec<Endpoint> = nodes.map(Endpoint::from).collect();
-        Ok(Self::among(peers.clone(), Lines::new(peers, key)?))
+        Ok(Self::among(peers.clone(), Lines::new(peers, contacts, key)?))
     }
 }
 

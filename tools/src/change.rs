@@ -8,7 +8,7 @@ mod difference;
 mod words;
 
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Args;
 use quipu_crypto::hash::Hash;
@@ -19,6 +19,7 @@ use quipu_ledger::block::{Block, Items};
 use quipu_ledger::codec;
 use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, SignedRequest};
 use quipu_ledger::rules;
+use quipu_node::address;
 use quipu_node::client::Client;
 use quipu_node::client_protocol::{Answer, Call, ChangeRefusal};
 use quipu_node::request_file::{Asked, RequestFile};
@@ -27,6 +28,7 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use self::difference::{difference, role};
 pub(crate) use self::words::{Told, approved, words};
+use crate::chain_time;
 use crate::cli::{Global, Identity};
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
@@ -110,10 +112,13 @@ impl InForce {
         Self::of(found.block)
     }
 
-    /// Who takes part now, and a client to them; the founders, where no node says so within `wait`.
+    /// Who takes part now, and a client to them. If no node says so within `wait`: the founders, and the session's
+    /// client, which knows of rotated keys.
     pub(crate) async fn or_founders(session: &Session, wait: Duration) -> Result<(Membership, Client), Failure> {
-        let found = Self::read(&session.client, wait).await;
-        let membership = found.map_or_else(|_| session.genesis.membership().clone(), |found| found.membership);
+        session.client.resolve_names().await;
+        let Ok(Self { membership, .. }) = Self::read(&session.client, wait).await else {
+            return Ok((session.genesis.membership().clone(), session.client.clone()));
+        };
         let client = session.towards(&membership)?;
         Ok((membership, client))
     }
@@ -154,8 +159,11 @@ impl Asking {
                 ));
             }
             rules::check_membership(&after).map_err(|fault| Failure::general("invalid_change", fault))?;
+            address::check_distinct(&before.membership, &after)
+                .map_err(|shared| Failure::general("invalid_change", shared))?;
+            let chain_time = chain_time::if_ahead(&session, output).await;
             let mut signed = SignedRequest {
-                request: self.request(&before, after)?,
+                request: self.request(&before, after, chain_time)?,
                 approvals: Vec::new(),
             };
             approvers.approve(&mut signed, &before.membership)?;
@@ -176,13 +184,16 @@ impl Asking {
         })
     }
 
-    fn request(&self, before: &InForce, membership: Membership) -> Result<ChangeRequest, Failure> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let expires_at = now.saturating_add(self.expires_in).as_millis();
+    fn request(
+        &self,
+        before: &InForce,
+        membership: Membership,
+        chain_time: Option<TimeMs>,
+    ) -> Result<ChangeRequest, Failure> {
         Ok(ChangeRequest {
             network: before.block.header().network,
             nonce: random::bytes()?,
-            expires_at: TimeMs(u64::try_from(expires_at).unwrap_or(u64::MAX)),
+            expires_at: chain_time::expiry(chain_time, self.expires_in),
             expected_height: before.block.header().height,
             expected_hash: before.block.hash(),
             membership,

@@ -11,6 +11,7 @@ use std::time::Duration;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
+use quipu_node::config::Contact;
 
 use crate::failure::Failure;
 use crate::output::{Format, Output};
@@ -56,7 +57,7 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) network: Option<PathBuf>,
-    /// A seed node to contact first, as shown by `quipu node list`. Needed if the nodes listed in the genesis are gone.
+    /// A node to ask first, as shown by `quipu node list`. Needed if the nodes of the genesis have moved or are gone.
     /// Can be repeated.
     #[arg(
         long = "contact",
@@ -71,6 +72,13 @@ pub(crate) struct Global {
     /// bulk submission).
     #[arg(long, global = true, value_name = "TIME", value_parser = read_duration)]
     pub(crate) timeout: Option<Duration>,
+}
+
+impl Global {
+    /// The contacts of every `--contact`.
+    pub(crate) fn contacts(&self) -> Vec<Contact> {
+        self.contacts.iter().flat_map(|contacts| contacts.0.clone()).collect()
+    }
 }
 
 /// The identity used to connect to the network.

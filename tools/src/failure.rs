@@ -170,8 +170,10 @@ impl From<ClientError> for Failure {
                     Self::new(Exit::Unavailable, "refused", message).hint("try again in a moment")
                 }
             },
-            ClientError::Unreachable { .. } => Self::new(Exit::Unavailable, "unreachable", message)
-                .hint("see whether the nodes run (`quipu network status`), or give them longer with --timeout"),
+            ClientError::Unreachable { .. } => Self::new(Exit::Unavailable, "unreachable", message).hint(
+                "see whether the nodes run (`quipu network status`), or give them longer with --timeout; if they have \
+                 moved or were replaced, name one with --contact KEY@HOST:PORT",
+            ),
             ClientError::Unresolved { .. } => Self::new(Exit::Unavailable, "unresolved", message),
             ClientError::Protocol { .. } => Self::general("protocol", message)
                 .hint("the node speaks another version; use the quipu that came with it"),

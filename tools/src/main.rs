@@ -8,6 +8,7 @@ mod backup;
 mod bench;
 mod block;
 mod certified;
+mod chain_time;
 mod change;
 mod cli;
 mod doctor;

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::{Genesis, ceremony};
+use quipu_ledger::block::Block;
 use quipu_ledger::membership::Membership;
-use quipu_node::client::{Client, ClientSettings, Endpoint};
+use quipu_node::client::{Client, ClientSettings, Endpoint, KnownNetwork};
 use quipu_node::client_protocol::{Answer, Call, Rejection};
 use quipu_node::config::Contact;
 use tokio::runtime::Runtime;
@@ -37,6 +38,9 @@ pub(crate) struct Session {
     pub(crate) genesis: Genesis,
     pub(crate) key: SecretKey,
     pub(crate) client: Client,
+    /// `--timeout`.
+    pub(crate) timeout: Option<Duration>,
+    contacts: Vec<Contact>,
 }
 
 impl Session {
@@ -65,14 +69,19 @@ impl Session {
     }
 
     fn with(global: &Global, genesis: Genesis, key: SecretKey) -> Result<Self, Failure> {
-        let nodes = global
-            .contacts
-            .iter()
-            .flat_map(|contacts| &contacts.0)
-            .map(Contact::endpoint);
-        let nodes = nodes.chain(endpoints(genesis.membership())).collect();
-        let client = Client::new(nodes, &key, ClientSettings::default())?;
-        Ok(Self { genesis, key, client })
+        let contacts = global.contacts();
+        let client = Client::for_network(
+            known_network(genesis.block(), &contacts),
+            &key,
+            ClientSettings::default(),
+        )?;
+        Ok(Self {
+            genesis,
+            key,
+            client,
+            timeout: global.timeout,
+            contacts,
+        })
     }
 
     /// Fails where this network can never prove anything to outsiders.
@@ -96,23 +105,20 @@ impl Session {
 
     /// Another client with the same identity, to the nodes of `membership`.
     pub(crate) fn towards(&self, membership: &Membership) -> Result<Client, Failure> {
-        Ok(Client::new(
-            endpoints(membership),
-            &self.key,
-            ClientSettings::default(),
-        )?)
+        let network = known_network(self.genesis.block(), &self.contacts).starting_with(&membership.nodes);
+        Ok(Client::for_network(network, &self.key, ClientSettings::default())?)
     }
 
     /// Another client with the same identity, and connections of its own; to one node alone where that is named.
     pub(crate) fn another(&self, node: Option<&str>) -> Result<Client, Failure> {
-        let mut endpoints = endpoints(self.genesis.membership());
+        let mut network = known_network(self.genesis.block(), &self.contacts);
         if let Some(name) = node {
-            endpoints.retain(|endpoint| endpoint.name == name);
-            if endpoints.is_empty() {
+            if self.genesis.membership().nodes.iter().all(|node| node.name != name) {
                 return Err(Failure::usage(format!("there is no node '{name}' in this network")));
             }
+            network = network.only(name);
         }
-        Ok(Client::new(endpoints, &self.key, ClientSettings::default())?)
+        Ok(Client::for_network(network, &self.key, ClientSettings::default())?)
     }
 
     /// Runs work that speaks to the network, and takes leave of it. Once for each session: connections belong to it.
@@ -183,6 +189,21 @@ fn locate(global: &Global, own_key: &str) -> Result<(PathBuf, Option<PathBuf>), 
 /// Reads a genesis that may be used.
 pub(crate) fn read_genesis(path: &Path) -> Result<Genesis, Failure> {
     Ok(ceremony::read_complete(path)?)
+}
+
+/// The network of `genesis`, with the node keys that earlier commands of this user have learned.
+pub(crate) fn known_network(genesis: Block, contacts: &[Contact]) -> KnownNetwork {
+    let absolute = |name| {
+        std::env::var_os(name)
+            .map(PathBuf::from)
+            .filter(|dir| dir.is_absolute())
+    };
+    let cache = absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")));
+    let network = KnownNetwork::new(genesis).with_contacts(contacts);
+    match cache {
+        Some(cache) => network.cached_in(&cache.join("quipu/networks")),
+        None => network,
+    }
 }
 
 /// The nodes as clients reach them.

@@ -130,6 +130,7 @@ impl Verify {
         let key = given.or_else(|| own.is_file().then_some(own)).ok_or_else(no_key)?;
         Ok(Asker {
             key: passphrase::open(&key)?,
+            contacts: global.contacts(),
             wait: global.timeout.unwrap_or(READ_TIMEOUT),
         })
     }

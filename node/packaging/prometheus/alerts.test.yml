@@ -88,6 +88,8 @@ tests:
       - {series: 'quipu_blocks_damaged_total{instance="b"}', values: "3x20"}
       - {series: 'quipu_clock_ahead_seconds{instance="a"}', values: "-0.7x20"}
       - {series: 'quipu_clock_ahead_seconds{instance="b"}', values: "0.1x20"}
+      - {series: 'quipu_chain_time_ahead_seconds{instance="a"}', values: "86400x20"}
+      - {series: 'quipu_chain_time_ahead_seconds{instance="b"}', values: "2x20"}
       - {series: 'quipu_accused_nodes{instance="a"}', values: "1x20"}
       - {series: 'quipu_accused_nodes{instance="b"}', values: "0x20"}
       - {series: 'quipu_process_open_files{instance="a"}', values: "900x20"}
@@ -150,6 +152,11 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
             exp_annotations: {summary: the clock of a is 0.7 s off}
+      - eval_time: 18m
+        alertname: QuipuChainTimeAhead
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations: {summary: the chain's time is 86400 s ahead of the clock of a}
       - eval_time: 18m
         alertname: QuipuNodeAccused
         exp_alerts:

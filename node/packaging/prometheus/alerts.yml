@@ -79,6 +79,11 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations: {summary: "the clock of {{ $labels.instance }} is {{ $value }} s off"}
+      - alert: QuipuChainTimeAhead
+        expr: quipu_chain_time_ahead_seconds > 10
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "the chain's time is {{ $value }} s ahead of the clock of {{ $labels.instance }}"}
       - alert: QuipuNodeAccused
         expr: quipu_accused_nodes > 0
         labels: {severity: critical}

@@ -9,6 +9,7 @@ use quipu_crypto::key::PublicKey;
 use super::node::Failure;
 use super::{ClientError, Endpoint};
 use crate::client_protocol::{Answer, CloseCode, Rejection, Unavailable};
+use crate::network::resolve::DnsError;
 
 /// The last that is known of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +17,8 @@ enum Note {
     Untried,
     /// Cannot be reached.
     Away(String),
+    /// Has another key than the expected one.
+    OtherKey(String),
     /// Answers, but cannot help now.
     NotNow(String),
     /// Knows no such member.
@@ -74,12 +77,35 @@ impl<'a> Attempts<'a> {
         self.takes_busy
     }
 
-    /// The deadline has cut an attempt at `node` off, after the call was `sent` or before.
-    pub(crate) fn cut(&mut self, node: usize, sent: bool) {
+    /// Continues a call after other attempts, in which a node may have `taken` the transaction.
+    #[must_use]
+    pub(crate) const fn continuing(mut self, taken: bool) -> Self {
+        self.taken = taken;
+        self
+    }
+
+    /// Whether a node may have taken the transaction.
+    pub(crate) const fn is_taken(&self) -> bool {
+        self.taken
+    }
+
+    /// The deadline has cut an attempt at `node` off, after the call was `sent` or before. `dns` is why the node's name
+    /// has no address, if it has none.
+    pub(crate) fn cut(&mut self, node: usize, sent: bool, dns: Option<DnsError>) {
         self.taken |= sent;
         if self.nodes.get(node).is_some_and(|(_, note)| *note == Note::Untried) {
             let what = if sent { "no answer" } else { "no connection" };
-            self.note(node, Note::Away(format!("{what} before the time was over")));
+            let what = dns.map_or_else(|| format!("{what} before the time was over"), |dns| dns.to_string());
+            self.note(node, Note::Away(what));
+        }
+    }
+
+    /// Adds why the client could not follow a change of keys, to the note of each node that has another key.
+    pub(crate) fn explain_other_keys(&mut self, reason: &str) {
+        for (_, note) in &mut self.nodes {
+            if let Note::OtherKey(detail) = note {
+                *detail = format!("{detail}, and {reason}");
+            }
         }
     }
 
@@ -94,7 +120,8 @@ impl<'a> Attempts<'a> {
             Failure::Closed(CloseCode::Stranger) => Note::Stranger,
             Failure::Protocol(detail) => Note::Protocol(detail),
             Failure::Closed(_) => Note::NotNow(failure.to_string()),
-            Failure::Unreachable(detail) => Note::Away(detail),
+            Failure::OtherKey(..) => Note::OtherKey(failure.to_string()),
+            Failure::Quiet(_) | Failure::Unreachable(_) => Note::Away(failure.to_string()),
         };
         self.note(node, note);
         Next::Other
@@ -140,7 +167,7 @@ impl<'a> Attempts<'a> {
     /// Every node has been asked once more: is there no use in going on?
     pub(crate) fn is_hopeless(&self) -> bool {
         let final_word = |note: &Note| matches!(note, Note::Stranger | Note::Protocol(_) | Note::Rejected(_));
-        let no_hope = |note: &Note| final_word(note) || matches!(note, Note::Away(_));
+        let no_hope = |note: &Note| final_word(note) || matches!(note, Note::Away(_) | Note::OtherKey(_));
         self.nodes.iter().all(|(_, note)| no_hope(note)) && self.nodes.iter().any(|(_, note)| final_word(note))
     }
 
@@ -191,7 +218,7 @@ impl<'a> Attempts<'a> {
         let said = |(node, note): &(&Endpoint, Note)| {
             let what = match note {
                 Note::Untried => "the time was over before it was asked".to_owned(),
-                Note::Away(detail) | Note::NotNow(detail) => detail.clone(),
+                Note::Away(detail) | Note::OtherKey(detail) | Note::NotNow(detail) => detail.clone(),
                 Note::Stranger => CloseCode::Stranger.meaning().to_owned(),
                 Note::Protocol(detail) => format!("does not speak this protocol: {detail}"),
                 Note::Rejected(rejection) => rejection.to_string(),

@@ -75,7 +75,7 @@ pub(crate) struct Link {
 struct Waiting {
     /// How often it was looked whether the node is still there, once every [`LOOK`].
     looks: AtomicU32,
-    /// How many there were when an answer was last heard.
+    /// How many there were when an answer, or a part of one, last arrived.
     heard: AtomicU32,
     /// None once the link is gone.
     calls: Mutex<Option<HashMap<u64, oneshot::Sender<Answer>>>>,
@@ -169,21 +169,31 @@ impl Link {
         frame.extend_from_slice(call);
         sent.store(true, Ordering::Relaxed);
         self.outgoing.send(frame.into()).await.map_err(|_| LinkError::Gone)?;
-        let Some(quiet) = quiet else {
+        let Some(mut quiet) = quiet else {
             return answer.await.map_err(|_| LinkError::Gone);
         };
         let asked = self.waiting.looks.load(Ordering::Relaxed);
-        let mut since = Duration::ZERO;
+        let (mut since, least) = (Duration::ZERO, quiet);
         loop {
             tokio::select! {
                 answer = &mut answer => return answer.map_err(|_| LinkError::Gone),
                 () = sleep(quiet.saturating_sub(since).max(LOOK)) => {}
             }
             since = self.waiting.silence(asked);
+            quiet = least.saturating_add(self.transit_time(call.len()));
             if since >= quiet {
                 return Err(LinkError::Quiet(quiet));
             }
         }
+    }
+
+    /// How long the link alone may delay the first byte of an answer: sending the request at the rate that congestion
+    /// control allows, and a few round trips for lost packets.
+    fn transit_time(&self, request_bytes: usize) -> Duration {
+        let path = self.connection.stats().path;
+        let windows = u64::try_from(request_bytes).unwrap_or(u64::MAX).checked_div(path.cwnd);
+        let windows = u32::try_from(windows.unwrap_or(0)).unwrap_or(u32::MAX);
+        path.rtt.saturating_mul(windows.saturating_add(SLACK))
     }
 }
 
@@ -207,12 +217,17 @@ impl Waiting {
             self.probes.store(0, Ordering::Relaxed);
             return;
         }
-        self.heard.store(self.looks.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.progressed();
         let caller = self.lock().as_mut().and_then(|calls| calls.remove(&response.number));
         if let Some(caller) = caller {
             // It may have given up in this moment.
             let _ = caller.send(response.answer);
         }
+    }
+
+    /// An answer, or a part of one, has arrived.
+    fn progressed(&self) {
+        self.heard.store(self.looks.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
     /// How long nothing was heard by who asked at that look.
@@ -325,8 +340,11 @@ impl Watcher {
 async fn read(stream: RecvStream, connection: quinn::Connection, waiting: Arc<Waiting>) {
     let mut reader = FrameReader::new(stream, MAX_RESPONSE_BYTES);
     let ended = loop {
-        match reader.value::<Response>().await {
-            Ok(Some(response)) => waiting.answer(response),
+        match reader.next_with_progress(|| waiting.progressed()).await {
+            Ok(Some(frame)) => match codec::decode(&frame, MAX_RESPONSE_BYTES) {
+                Ok(response) => waiting.answer(response),
+                Err(error) => break Some(error.into()),
+            },
             Ok(None) => break None,
             Err(error) => break Some(error),
         }

@@ -4,46 +4,42 @@
 //! every call may be repeated. Leaves signing and the meaning of answers to its caller.
 
 mod attempts;
+mod contacts;
+mod dial;
+mod known;
 mod link;
 mod node;
+mod router;
 mod throttle;
 
 #[cfg(test)]
 #[allow(clippy::arithmetic_side_effects)] // an overflow is a failed test
 mod tests;
 
-use std::future::{Future, poll_fn};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
-use std::task::Poll;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use quipu_crypto::id::{Slot, TransactionId};
+use futures_util::future::join_all;
+use quipu_crypto::id::{Slot, TimeMs, TransactionId};
 use quipu_crypto::key::{PublicKey, SecretKey};
+use quipu_ledger::block::Block;
 use quipu_ledger::membership;
 use quipu_ledger::transaction::SignedTransaction;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-use self::attempts::{Attempts, Next};
-use self::node::{Dialler, Encoded, Failure, Node};
+use self::attempts::Attempts;
+use self::dial::Dialler;
+pub use self::known::KnownNetwork;
+use self::node::Node;
+use self::router::{Router, Unanswered, after, come_back};
 use crate::client_protocol::{Answer, Call, CloseCode, Rejection};
-use crate::network::dial::jittered;
+use crate::config::Contact;
 use crate::network::identity::Identity;
+use crate::network::resolve::first_answer;
 
-/// Pause after every node has been asked in vain; it doubles.
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
-/// Candidates that are dialled where no connection is there yet.
-const CANDIDATES: usize = 3;
-/// How much later each of them is dialled than the one before it.
-const STAGGER: Duration = Duration::from_millis(75);
-/// Longest pause.
-const LAST_PAUSE: Duration = Duration::from_millis(400);
-/// So long after calls had to go elsewhere, the client asks who leads.
-const COME_BACK: Duration = Duration::from_secs(1);
-/// How long that question may take where everybody is busy.
-const ASK_WHO_LEADS: Duration = Duration::from_secs(5);
-/// A deadline that the clock cannot hold is this far.
-const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
+/// A call tries to follow a change of keys at most once in this time.
+const FOLLOW_AGAIN: Duration = Duration::from_secs(1);
 
 /// A node as clients reach it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,9 +68,10 @@ impl From<&membership::Node> for Endpoint {
 /// How long a client waits for what.
 #[derive(Clone, Debug)]
 pub struct ClientSettings {
-    /// Longest wait for a connection to one node.
+    /// Longest wait for each step of connecting to one node. DNS look-ups go on beyond it.
     pub connect_timeout: Duration,
-    /// A node that has answered nothing for so long, while calls wait, is left for another.
+    /// A node that has sent no part of any answer for this long, while calls wait, is left for another. A few round
+    /// trips are added, and the time doubles when every node has been tried.
     pub request_timeout: Duration,
     /// A node that does not even acknowledge for so long, while calls wait, is dead or cut off: it is left for another.
     pub silence_timeout: Duration,
@@ -146,14 +143,34 @@ pub struct Client(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    /// Never empty.
-    nodes: Vec<Node>,
-    dialler: Dialler,
-    key: PublicKey,
-    /// Index of the node to ask first: the leader where one was named, else the last that was not left.
-    preferred: AtomicUsize,
-    /// Whether calls had to go to another node than the preferred one, and nobody looks for the leader yet.
-    strayed: AtomicBool,
+    /// Replaced when the client learns a later membership.
+    router: RwLock<Arc<Router>>,
+    /// `None` for a client with fixed endpoints. Locked while a later membership is being learned.
+    network: Option<tokio::sync::Mutex<KnownNetwork>>,
+    /// Why the last attempt to learn one failed.
+    not_followed: Mutex<Option<String>>,
+}
+
+/// One call, and where it may go.
+struct Request<'a> {
+    call: &'a Call,
+    /// The only node to ask.
+    only: Option<Slot>,
+    /// The transaction, if the call submits one.
+    transaction: Option<TransactionId>,
+    /// Whether *busy* is an answer, and not a reason to try again.
+    takes_busy: bool,
+}
+
+impl<'a> Request<'a> {
+    const fn new(call: &'a Call, only: Option<Slot>) -> Self {
+        Self {
+            call,
+            only,
+            transaction: None,
+            takes_busy: false,
+        }
+    }
 }
 
 impl Client {
@@ -162,18 +179,53 @@ impl Client {
     /// # Errors
     /// [`ClientError::Setup`] where there is no endpoint or the key does not serve.
     pub fn new(endpoints: Vec<Endpoint>, identity: &SecretKey, settings: ClientSettings) -> Result<Self, ClientError> {
-        if endpoints.is_empty() {
-            return Err(ClientError::Setup("no node is named to connect to".to_owned()));
-        }
+        Self::with_contacts(endpoints, &[], identity, settings)
+    }
+
+    /// Like [`Self::new`], but a contact with the key of an endpoint gives that endpoint another address to try first.
+    ///
+    /// # Errors
+    /// Like [`Self::new`].
+    pub fn with_contacts(
+        endpoints: Vec<Endpoint>,
+        contacts: &[Contact],
+        identity: &SecretKey,
+        settings: ClientSettings,
+    ) -> Result<Self, ClientError> {
+        Self::build(
+            contacts::routes(endpoints, contacts).collect(),
+            None,
+            identity,
+            settings,
+        )
+    }
+
+    /// A client that follows the rotation of node keys by itself; see [`KnownNetwork`].
+    ///
+    /// # Errors
+    /// Like [`Self::new`].
+    pub fn for_network(
+        network: KnownNetwork,
+        identity: &SecretKey,
+        settings: ClientSettings,
+    ) -> Result<Self, ClientError> {
+        Self::build(network.nodes(), Some(network), identity, settings)
+    }
+
+    fn build(
+        nodes: Vec<Node>,
+        network: Option<KnownNetwork>,
+        identity: &SecretKey,
+        settings: ClientSettings,
+    ) -> Result<Self, ClientError> {
         let key = identity.public();
         let identity = Identity::new(identity)
             .map_err(|error| ClientError::Setup(format!("the key cannot be used for TLS: {error}")))?;
+        let router = Router::new(nodes, Arc::new(Dialler::new(settings, identity)), key)?;
         Ok(Self(Arc::new(Inner {
-            nodes: endpoints.into_iter().map(Node::new).collect(),
-            dialler: Dialler::new(settings, identity),
-            key,
-            preferred: AtomicUsize::new(0),
-            strayed: AtomicBool::new(false),
+            router: RwLock::new(Arc::new(router)),
+            network: network.map(tokio::sync::Mutex::new),
+            not_followed: Mutex::new(None),
         })))
     }
 
@@ -185,15 +237,14 @@ impl Client {
     /// # Errors
     /// [`ClientError`], never `Unresolved`.
     pub async fn call(&self, call: Call, deadline: Duration) -> Result<Answer, ClientError> {
-        let inner = &*self.0;
-        let mut attempts = Attempts::new(inner.nodes.iter().map(|node| &node.endpoint), None);
-        let answer = inner.in_turn(&call, &mut attempts, deadline).await;
-        if let Some(Answer::Status(status)) = &answer
-            && let Some(leader) = status.leader.and_then(|slot| inner.position(slot))
-        {
-            inner.preferred.store(leader, Ordering::Relaxed);
+        let answer = self.run(Request::new(&call, None), deadline).await?;
+        if let Answer::Status(status) = &answer {
+            let router = self.router();
+            if let Some(leader) = status.leader.and_then(|slot| router.position(slot)) {
+                router.preferred.store(leader, Ordering::Relaxed);
+            }
         }
-        answer.map_or_else(|| attempts.give_up(inner.key), Ok)
+        Ok(answer)
     }
 
     /// Calls one node, again if its connection breaks, and returns whatever it answers.
@@ -201,14 +252,42 @@ impl Client {
     /// # Errors
     /// [`ClientError`], never `Unresolved`.
     pub async fn call_node(&self, slot: Slot, call: Call, deadline: Duration) -> Result<Answer, ClientError> {
-        let inner = &*self.0;
-        let node = inner.nodes.iter().find(|node| node.endpoint.slot == slot);
-        let node = node.ok_or_else(|| ClientError::Setup(format!("no node with slot {slot} is named")))?;
-        let mut attempts = Attempts::new(std::iter::once(&node.endpoint), None);
-        inner
-            .at_one(node, &call, &mut attempts, deadline)
-            .await
-            .map_or_else(|| attempts.give_up(inner.key), Ok)
+        self.run(Request::new(&call, Some(slot)), deadline).await
+    }
+
+    /// The time of the newest certified block, verified from the genesis. On a network without certificates it is the
+    /// time of the last executed block, on the node's word. Expiry is judged by this time, so if it is ahead of the
+    /// clock, lifetimes must count from it.
+    ///
+    /// Returns `None` if no node gives it before the deadline, or if the client was not made by [`Self::for_network`].
+    pub async fn chain_time(&self, deadline: Duration) -> Option<TimeMs> {
+        let network = self.0.network.as_ref()?.lock().await.clone();
+        if network.has_certificates() {
+            let answer = self.call(network.proof_call(), deadline).await.ok()?;
+            return network.verify(&answer).ok().map(|certified| certified.time);
+        }
+        match self.call(Call::Block { height: None }, deadline).await.ok()? {
+            Answer::Block { block, .. } => Some(Block::decode(&block?).ok()?.header().time),
+            _ => None,
+        }
+    }
+
+    /// Waits until DNS has answered for every node's name, or failed, and returns the failures. Call it before asking
+    /// with a short deadline whether nodes are up, or a slow resolver makes them all look down.
+    pub async fn resolve_names(&self) -> Vec<String> {
+        let router = self.router();
+        let resolved = join_all(router.nodes.iter().map(|node| first_answer(&node.names))).await;
+        resolved
+            .into_iter()
+            .filter_map(|names| Some(names.err()?.to_string()))
+            .collect()
+    }
+
+    /// Bytes that have arrived on the connection to that node, to tell a slow answer from none.
+    pub(crate) fn received_bytes(&self, slot: Slot) -> u64 {
+        let router = self.router();
+        let node = router.position(slot).and_then(|index| router.nodes.get(index));
+        node.map_or(0, Node::received_bytes)
     }
 
     /// Submits a transaction until it is answered: `Executed`, `Rejected`, or at the deadline `Pending`.
@@ -236,8 +315,8 @@ impl Client {
     /// transaction now. For who has many to offer: it costs next to nothing.
     #[must_use]
     pub fn busy(&self) -> Option<u64> {
-        let inner = &*self.0;
-        inner.nodes.get(inner.preferred.load(Ordering::Relaxed))?.busy()
+        let router = self.router();
+        router.nodes.get(router.preferred.load(Ordering::Relaxed))?.busy()
     }
 
     async fn send(
@@ -249,195 +328,107 @@ impl Client {
         if takes_busy && let Some(retry_after_ms) = self.busy() {
             return Ok(Answer::Rejected(Rejection::Busy { retry_after_ms }));
         }
-        let inner = &*self.0;
-        let nodes = inner.nodes.iter().map(|node| &node.endpoint);
-        let mut attempts = Attempts::new(nodes, Some(transaction.id())).taking_busy(takes_busy);
         let call = Call::Submit {
             transaction: transaction.bytes().to_vec(),
         };
-        let answer = inner.in_turn(&call, &mut attempts, deadline).await;
-        if inner.strayed.swap(false, Ordering::Relaxed) {
-            tokio::spawn(come_back(Arc::downgrade(&self.0)));
+        let request = Request {
+            transaction: Some(transaction.id()),
+            takes_busy,
+            ..Request::new(&call, None)
+        };
+        let answer = self.run(request, deadline).await;
+        let router = self.router();
+        if router.strayed.swap(false, Ordering::Relaxed) {
+            tokio::spawn(come_back(Arc::downgrade(&router)));
         }
-        answer.map_or_else(|| attempts.give_up(inner.key), Ok)
+        answer
     }
 
     /// Tells the nodes that this client is gone and waits shortly until that has been sent.
     pub async fn close(&self) {
-        for node in &self.0.nodes {
+        let router = self.router();
+        for node in &router.nodes {
             node.forget();
         }
-        self.0.dialler.idle().await;
+        router.dialler.close().await;
     }
-}
 
-impl Inner {
-    /// Asks one node after another, the preferred one first. None where the deadline has passed or all is hopeless.
-    ///
-    /// Only who leaves a node moves the mark: many calls are under way at a time, and an answer that comes late says
-    /// nothing of whom to ask now.
-    async fn in_turn(&self, call: &Call, attempts: &mut Attempts<'_>, deadline: Duration) -> Option<Answer> {
+    fn router(&self) -> Arc<Router> {
+        Arc::clone(&self.0.router.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Makes the call. If a node shows another key, tries to learn the new membership and goes on with that.
+    async fn run(&self, request: Request<'_>, deadline: Duration) -> Result<Answer, ClientError> {
         let until = after(deadline);
-        let call = Encoded::new(call, attempts.takes_busy());
-        let mut pause = FIRST_PAUSE;
-        let mut index = self.preferred.load(Ordering::Relaxed);
-        if !self.nodes.get(index).is_none_or(Node::is_connected) {
-            let nearest = Box::pin(self.first(index, until)).await;
-            if nearest != index {
-                self.leave(index, nearest);
-            }
-            index = nearest;
-        }
-        let mut asked = 0_usize;
+        let (mut taken, mut follow_from) = (false, self.0.network.as_ref().map(|_| Instant::now()));
         loop {
-            let node = self.nodes.get(index).or_else(|| self.nodes.first())?;
-            let (sent, result) = self.ask(node, &call, until).await;
-            let Some(result) = result else {
-                attempts.cut(index, sent);
-                return None;
-            };
-            match attempts.ended(index, sent, result) {
-                Next::Answer(answer) => return Some(answer),
-                Next::Same(wait) => rest(Duration::from_millis(wait).max(FIRST_PAUSE), until).await?,
-                Next::Other => {
-                    let other = index
-                        .saturating_add(1)
-                        .checked_rem(self.nodes.len())
-                        .unwrap_or_default();
-                    self.leave(index, other);
-                    index = other;
-                    asked = asked.saturating_add(1);
-                    if asked.is_multiple_of(self.nodes.len()) {
-                        if attempts.is_hopeless() {
-                            return None;
-                        }
-                        rest(pause, until).await?;
-                        pause = pause.saturating_mul(2).min(LAST_PAUSE);
-                    }
-                }
-            }
-        }
-    }
-
-    /// Whom to ask first where `preferred` is not connected: the first of a few that lets us connect.
-    ///
-    /// A node that is away then costs a moment, not the whole wait for a connection.
-    async fn first(&self, preferred: usize, until: Instant) -> usize {
-        let candidates = (preferred..self.nodes.len()).chain(0..preferred).take(CANDIDATES);
-        let mut delay = Duration::ZERO;
-        let mut dials: Vec<_> = candidates
-            .map(|index| {
-                let (node, wait) = (self.nodes.get(index), delay);
-                delay = delay.saturating_add(STAGGER);
-                Box::pin(async move {
-                    sleep(wait).await;
-                    let made = node?.connect(&self.dialler).await;
-                    made.then_some(index)
-                })
-            })
-            .collect();
-        let fastest = poll_fn(|context| {
-            let mut found = None;
-            dials.retain_mut(|dial| match dial.as_mut().poll(context) {
-                Poll::Pending => true,
-                Poll::Ready(made) => {
-                    found = found.or(made);
-                    false
-                }
+            let router = self.router();
+            let only = request.only.map(|slot| {
+                let node = router.position(slot).and_then(|index| router.nodes.get(index));
+                node.ok_or_else(|| ClientError::Setup(format!("no node with slot {slot} is named")))
             });
-            match found {
-                None if !dials.is_empty() => Poll::Pending,
-                found => Poll::Ready(found),
+            let only = only.transpose()?;
+            let nodes = only.map_or(router.nodes.as_slice(), std::slice::from_ref);
+            let attempts = Attempts::new(nodes.iter().map(|node| &node.endpoint), request.transaction);
+            let mut attempts = attempts.taking_busy(request.takes_busy).continuing(taken);
+            loop {
+                let result = match only {
+                    Some(node) => {
+                        router
+                            .at_one(node, request.call, &mut attempts, until, follow_from)
+                            .await
+                    }
+                    None => router.in_turn(request.call, &mut attempts, until, follow_from).await,
+                };
+                match result {
+                    Ok(answer) => return Ok(answer),
+                    Err(Unanswered::GaveUp) => return self.give_up(attempts, router.key),
+                    Err(Unanswered::KeysChanged) => {}
+                }
+                if Box::pin(timeout_at(until, self.follow(&router))).await == Ok(true) {
+                    break;
+                }
+                follow_from = Some(after(FOLLOW_AGAIN));
             }
-        });
-        timeout_at(until, fastest).await.ok().flatten().unwrap_or(preferred)
+            taken = attempts.is_taken();
+        }
     }
 
-    /// Asks one node until it answers. None where the deadline has passed or it refuses for good.
-    async fn at_one(
-        &self,
-        node: &Node,
-        call: &Call,
-        attempts: &mut Attempts<'_>,
-        deadline: Duration,
-    ) -> Option<Answer> {
-        let until = after(deadline);
-        let call = Encoded::new(call, false);
-        let mut pause = FIRST_PAUSE;
-        loop {
-            let (sent, result) = self.ask(node, &call, until).await;
-            let Some(result) = result else {
-                attempts.cut(0, sent);
-                return None;
-            };
-            match result {
-                Ok(answer) => return Some(answer),
-                failed @ Err(_) => attempts.ended(0, sent, failed),
-            };
-            if attempts.is_hopeless() {
-                return None;
+    fn give_up(&self, mut attempts: Attempts<'_>, key: PublicKey) -> Result<Answer, ClientError> {
+        if let Some(reason) = &*self.0.not_followed.lock().unwrap_or_else(PoisonError::into_inner) {
+            attempts.explain_other_keys(reason);
+        }
+        attempts.give_up(key)
+    }
+
+    /// Asks the nodes that showed another key to prove a later membership. Returns whether `outdated` was replaced.
+    async fn follow(&self, outdated: &Arc<Router>) -> bool {
+        let Some(network) = &self.0.network else { return false };
+        let mut network = network.lock().await;
+        if !Arc::ptr_eq(outdated, &self.router()) {
+            return true;
+        }
+        let router = |nodes| Router::new(nodes, Arc::clone(&outdated.dialler), outdated.key);
+        for (address, key) in outdated.take_other_keys() {
+            let (slot, name, address) = (Slot::ZERO, "the node".to_owned(), address.to_string());
+            let stranger = Node::new(
+                Endpoint {
+                    slot,
+                    name,
+                    address,
+                    key,
+                },
+                Vec::new(),
+            );
+            let Ok(stranger) = router(vec![stranger]) else { continue };
+            let learned = network.learn(&stranger).await;
+            let learned = learned.and_then(|()| router(network.nodes()).map_err(|error| error.to_string()));
+            *self.0.not_followed.lock().unwrap_or_else(PoisonError::into_inner) = learned.as_ref().err().cloned();
+            if let Ok(learned) = learned {
+                *self.0.router.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(learned);
+                return true;
             }
-            rest(pause, until).await?;
-            pause = pause.saturating_mul(2).min(LAST_PAUSE);
         }
+        false
     }
-
-    /// One attempt, if the deadline leaves time for it, and whether the call was sent in it.
-    async fn ask(&self, node: &Node, call: &Encoded, until: Instant) -> (bool, Option<Result<Answer, Failure>>) {
-        let sent = AtomicBool::new(false);
-        let result = timeout_at(until, node.call(&self.dialler, call, &sent)).await.ok();
-        (sent.load(Ordering::Relaxed), result)
-    }
-
-    /// Calls go to another node from now on. Where many leave one at the same time, only the first moves the mark.
-    fn leave(&self, index: usize, other: usize) {
-        let moved = self
-            .preferred
-            .compare_exchange(index, other, Ordering::Relaxed, Ordering::Relaxed);
-        if moved.is_ok() {
-            self.strayed.store(true, Ordering::Relaxed);
-        }
-    }
-
-    fn position(&self, slot: Slot) -> Option<usize> {
-        self.nodes.iter().position(|node| node.endpoint.slot == slot)
-    }
-
-    /// Asks who leads and connects there; the calls that go elsewhere meanwhile do not wait for that. None where that
-    /// must be tried again.
-    async fn return_to_leader(&self) -> Option<()> {
-        let mut attempts = Attempts::new(self.nodes.iter().map(|node| &node.endpoint), None);
-        let answer = self.in_turn(&Call::Status, &mut attempts, ASK_WHO_LEADS).await?;
-        let Answer::Status(status) = answer else { return None };
-        // It may be none of those that this client was given.
-        if let Some(leader) = self.position(status.leader?) {
-            let connected = self.nodes.get(leader)?.connect(&self.dialler).await;
-            connected.then(|| self.preferred.store(leader, Ordering::Relaxed))?;
-        }
-        Some(())
-    }
-}
-
-/// Finds the leader again after a while. Any node answers, but one that does not lead checks each transaction only to
-/// pass it on: did the clients of a busy or a far leader stay elsewhere, everybody would work twice.
-async fn come_back(inner: Weak<Inner>) {
-    sleep(COME_BACK).await;
-    if let Some(inner) = inner.upgrade()
-        && inner.return_to_leader().await.is_none()
-    {
-        inner.strayed.store(true, Ordering::Relaxed);
-    }
-}
-
-/// That point in time.
-fn after(deadline: Duration) -> Instant {
-    let now = Instant::now();
-    now.checked_add(deadline)
-        .or_else(|| now.checked_add(FOREVER))
-        .unwrap_or(now)
-}
-
-/// Waits about so long; none where the deadline comes first.
-async fn rest(pause: Duration, until: Instant) -> Option<()> {
-    timeout_at(until, sleep(jittered(pause))).await.ok()
 }

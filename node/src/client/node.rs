@@ -6,18 +6,18 @@
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
 
-use quinn::{ClientConfig, ConnectionError};
+use quipu_crypto::key::PublicKey;
 use quipu_ledger::codec;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
+use super::Endpoint;
+use super::dial::{Dialler, failure};
 use super::link::{Link, LinkError, Turn};
 use super::throttle::Throttle;
-use super::{ClientSettings, Endpoint};
-use crate::client_protocol::{Answer, CLIENT_ALPN, Call, CloseCode, Rejection};
+use crate::client_protocol::{Answer, Call, CloseCode, Rejection};
 use crate::limits::RETRY_AFTER_MS;
-use crate::network::identity::{Identity, SERVER_NAME};
-use crate::network::transport::{self, Times};
 
 /// Why a node gave no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,6 +28,12 @@ pub(crate) enum Failure {
     /// What came was not the protocol.
     #[error("does not speak this protocol: {0}")]
     Protocol(String),
+    /// The node at this address showed another key than the expected one.
+    #[error("it has another key than expected, {1}")]
+    OtherKey(SocketAddr, PublicKey),
+    /// It is connected, but has sent no part of an answer for this long.
+    #[error("no answer within {0:.1?}")]
+    Quiet(Duration),
     /// It could not be reached, or went away, or is silent.
     #[error("{0}")]
     Unreachable(String),
@@ -43,6 +49,8 @@ pub(crate) struct Encoded {
     submits: bool,
     /// What it does where too many wait for this node already.
     turn: Turn,
+    /// Multiplies the request timeout.
+    patience: u32,
 }
 
 impl Encoded {
@@ -58,7 +66,13 @@ impl Encoded {
                 _ if takes_busy => Turn::Leaves,
                 _ => Turn::Waits,
             },
+            patience: 1,
         }
+    }
+
+    /// Doubles the request timeout. Called when every node has been tried: an answer may simply take longer.
+    pub(crate) const fn wait_longer(&mut self) {
+        self.patience = self.patience.saturating_mul(2);
     }
 }
 
@@ -66,15 +80,27 @@ impl Encoded {
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) endpoint: Endpoint,
+    /// Every `host:port` to try, the endpoint's first.
+    pub(super) names: Vec<String>,
+    /// Where the last dial met another key, and that key.
+    pub(crate) other_key: Mutex<Option<(SocketAddr, PublicKey)>>,
     link: RwLock<Option<Arc<Link>>>,
     throttle: Throttle,
     connecting: tokio::sync::Mutex<Option<(Instant, Failure)>>,
 }
 
 impl Node {
-    pub(crate) fn new(endpoint: Endpoint) -> Self {
+    /// A node that is looked for at `overrides` first, and then at the address of `endpoint`.
+    pub(crate) fn new(mut endpoint: Endpoint, overrides: Vec<String>) -> Self {
+        let mut names = overrides;
+        if !names.contains(&endpoint.address) {
+            names.push(endpoint.address.clone());
+        }
+        endpoint.address = names.first().cloned().unwrap_or_default();
         Self {
             endpoint,
+            names,
+            other_key: Mutex::new(None),
             link: RwLock::new(None),
             throttle: Throttle::default(),
             connecting: tokio::sync::Mutex::new(None),
@@ -102,13 +128,13 @@ impl Node {
             // Aside, so that the many calls that need no connection do not carry the room for making one.
             None => Box::pin(self.link(dialler)).await?,
         };
-        let quiet = (!call.patient).then_some(dialler.settings.request_timeout);
+        let quiet = (!call.patient).then(|| dialler.settings.request_timeout.saturating_mul(call.patience));
         match link.call(&call.bytes, call.turn, quiet, sent).await {
             Ok(answer) => Ok(answer),
             Err(LinkError::Full) => Ok(Answer::Rejected(Rejection::Busy {
                 retry_after_ms: RETRY_AFTER_MS,
             })),
-            Err(LinkError::Quiet(quiet)) => Err(Failure::Unreachable(format!("no answer within {quiet:?}"))),
+            Err(LinkError::Quiet(quiet)) => Err(Failure::Quiet(quiet)),
             Err(LinkError::Gone) => Err(match (link.broken(), link.connection.close_reason()) {
                 (Some(detail), _) => Failure::Protocol(detail),
                 (None, Some(reason)) => failure(&reason),
@@ -132,7 +158,7 @@ impl Node {
         {
             return Err(failure.clone());
         }
-        match dialler.connect(&self.endpoint).await {
+        match dialler.connect(&self.names, self.endpoint.key).await {
             Ok(link) => {
                 let link = Arc::new(link);
                 *self.link.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&link));
@@ -140,6 +166,9 @@ impl Node {
                 Ok(link)
             }
             Err(failure) => {
+                if let Failure::OtherKey(address, key) = failure {
+                    *self.other_key.lock().unwrap_or_else(PoisonError::into_inner) = Some((address, key));
+                }
                 *last = Some((Instant::now(), failure.clone()));
                 Err(failure)
             }
@@ -150,6 +179,11 @@ impl Node {
     pub(crate) fn busy(&self) -> Option<u64> {
         let refuses = self.throttle.refuses(Instant::now().into_std());
         refuses.filter(|_| self.is_connected())
+    }
+
+    /// Bytes that have arrived on the link in use.
+    pub(crate) fn received_bytes(&self) -> u64 {
+        self.live().map_or(0, |link| link.connection.stats().udp_rx.bytes)
     }
 
     /// Whether there is a link to it.
@@ -170,104 +204,5 @@ impl Node {
     /// Lets go of the link.
     pub(crate) fn forget(&self) {
         *self.link.write().unwrap_or_else(PoisonError::into_inner) = None;
-    }
-}
-
-/// What a client needs to connect to any node: its key, its sockets, its patience.
-#[derive(Debug)]
-pub(crate) struct Dialler {
-    pub(crate) settings: ClientSettings,
-    identity: Identity,
-    /// For IPv4 and for IPv6, bound when first needed.
-    sockets: [Mutex<Option<quinn::Endpoint>>; 2],
-}
-
-impl Dialler {
-    pub(crate) fn new(settings: ClientSettings, identity: Identity) -> Self {
-        Self {
-            settings,
-            identity,
-            sockets: [Mutex::new(None), Mutex::new(None)],
-        }
-    }
-
-    /// A link on which the node has accepted this client: it has let it open its stream.
-    async fn connect(&self, to: &Endpoint) -> Result<Link, Failure> {
-        let limit = self.settings.connect_timeout;
-        let made = timeout(limit, self.dial(to)).await;
-        made.unwrap_or_else(|_| Err(Failure::Unreachable(format!("no connection within {limit:?}"))))
-    }
-
-    async fn dial(&self, to: &Endpoint) -> Result<Link, Failure> {
-        let unreachable = |reason: String| Failure::Unreachable(reason);
-        let mut found = tokio::net::lookup_host(&to.address)
-            .await
-            .map_err(|error| unreachable(format!("its name has no address: {error}")))?;
-        let address = found
-            .next()
-            .ok_or_else(|| unreachable("its name has no address".to_owned()))?;
-        let crypto = self
-            .identity
-            .client(to.key, CLIENT_ALPN)
-            .map_err(|error| unreachable(error.to_string()))?;
-        let mut config = ClientConfig::new(Arc::new(crypto));
-        config.transport_config(Arc::new(transport::calling(Times {
-            idle: self.settings.idle_timeout,
-            keep_alive: Some(self.settings.keep_alive),
-        })));
-        let socket = self
-            .socket(address)
-            .map_err(|error| unreachable(format!("no socket: {error}")))?;
-        let connecting = socket
-            .connect_with(config, address, SERVER_NAME)
-            .map_err(|error| unreachable(error.to_string()))?;
-        let connection = connecting.await.map_err(|error| failure(&error))?;
-        // A node that refuses this key lets the handshake pass and closes the connection then.
-        let (sending, receiving) = connection.open_bi().await.map_err(|error| failure(&error))?;
-        Ok(Link::new(connection, sending, receiving, self.settings.silence_timeout))
-    }
-
-    fn socket(&self, to: SocketAddr) -> std::io::Result<quinn::Endpoint> {
-        let [four, six] = &self.sockets;
-        let (slot, any) = if to.is_ipv4() {
-            (four, SocketAddr::from(([0; 4], 0)))
-        } else {
-            (six, SocketAddr::from(([0_u16; 8], 0)))
-        };
-        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(socket) = &*slot {
-            return Ok(socket.clone());
-        }
-        let runtime = quinn::default_runtime().ok_or_else(|| std::io::Error::other("no tokio runtime"))?;
-        let bound = transport::socket(any)?;
-        let socket = quinn::Endpoint::new(transport::client_endpoint(), None, bound, runtime)?;
-        *slot = Some(socket.clone());
-        Ok(socket)
-    }
-
-    /// Waits until everything that was closed has been told so.
-    pub(crate) async fn idle(&self) {
-        for slot in &self.sockets {
-            let socket = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
-            if let Some(socket) = socket {
-                socket.close(quinn::VarInt::from_u32(0), b"");
-                let _ = timeout(self.settings.connect_timeout, socket.wait_idle()).await;
-            }
-        }
-    }
-}
-
-/// What the end of a connection means.
-fn failure(error: &ConnectionError) -> Failure {
-    match (CloseCode::from_error(error), error) {
-        (Some(CloseCode::Protocol), _) => Failure::Protocol("it says that this client does not".to_owned()),
-        (Some(code), _) => Failure::Closed(code),
-        // Only the watcher of a link closes it while calls wait.
-        (None, ConnectionError::TimedOut | ConnectionError::LocallyClosed) => {
-            Failure::Unreachable("it has gone silent".to_owned())
-        }
-        (None, ConnectionError::Reset) => Failure::Unreachable("it was restarted".to_owned()),
-        (None, ConnectionError::VersionMismatch) => Failure::Protocol("it speaks another version of QUIC".to_owned()),
-        (None, other) => Failure::Unreachable(other.to_string()),
     }
 }

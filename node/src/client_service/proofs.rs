@@ -9,7 +9,7 @@ use quipu_ledger::receipt::{Assembled, Reach};
 use quipu_ledger::store::StoreError;
 
 use super::{ClientService, page_entries};
-use crate::client_protocol::{Answer, Unavailable};
+use crate::client_protocol::{Answer, MEMBERSHIP_PROOF, Unavailable};
 
 const TOO_MANY_CHANGES: &str = "who takes part has changed too often for one proof; name a later block to trust";
 pub(super) const NO_JOURNAL: &str = "this network keeps no state journal: its genesis has `state_proofs` switched off";
@@ -18,6 +18,9 @@ pub(super) const TOO_LONG_AGO: &str =
 
 impl ClientService {
     pub(super) fn prove(&self, id: TransactionId, reach: Reach) -> Result<Answer, StoreError> {
+        if id == MEMBERSHIP_PROOF {
+            return self.prove_membership(reach.since);
+        }
         Ok(match self.store.receipt(id, reach)? {
             Assembled::Receipt(receipt) => match receipt.encode() {
                 receipt if receipt.len() > MAX_RECEIPT_BYTES => invalid(TOO_MANY_CHANGES),
@@ -29,6 +32,15 @@ impl ClientService {
             Assembled::Unknown => Answer::NotFound {
                 height: self.store.view()?.height(),
             },
+        })
+    }
+
+    fn prove_membership(&self, since: Option<Height>) -> Result<Answer, StoreError> {
+        let proof = self.store.newest_certification(since)?;
+        Ok(match proof.as_ref().map(quipu_ledger::codec::encode) {
+            Some(proof) if proof.len() > MAX_RECEIPT_BYTES => invalid(TOO_MANY_CHANGES),
+            Some(proof) => Answer::Proof { receipt: proof.into() },
+            None => Answer::NotCertified,
         })
     }
 

@@ -24,6 +24,7 @@ use super::problem::{INTERNAL, Problem};
 use super::visitors::Room;
 use crate::client::{Client, ClientSettings, Endpoint};
 use crate::client_protocol::{Accused, Answer, Call, ClockStatus, DiskStatus, NodeStatus};
+use crate::config::Contact;
 
 /// How long another node may take to say where it stands.
 const ASK: Duration = Duration::from_secs(1);
@@ -227,7 +228,10 @@ pub(super) async fn status(State(api): State<Api>, room: Room, asked: Asked) -> 
 pub(super) async fn nodes(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
     asked.end()?;
     let (own, members) = (api.service.status.get(), api.service.members.now());
-    let others = api.neighbours.ask(&members, own.slot.get()).await;
+    let others = api
+        .neighbours
+        .ask(&members, api.service.members.contacts(), own.slot.get())
+        .await;
     let status = |node: &Node| {
         let others = others.iter().find(|status| status.slot == node.slot);
         let status = if node.slot == own.slot { Some(&own) } else { others };
@@ -253,7 +257,7 @@ impl Neighbours {
     }
 
     /// What they say of themselves.
-    async fn ask(&self, members: &Membership, own: u32) -> Arc<[NodeStatus]> {
+    async fn ask(&self, members: &Membership, contacts: &[Contact], own: u32) -> Arc<[NodeStatus]> {
         let mut told = self.told.lock().await;
         if let Some((_, statuses)) = told.as_ref().filter(|(when, _)| when.elapsed() < FRESH) {
             return Arc::clone(statuses);
@@ -264,14 +268,14 @@ impl Neighbours {
             .filter(|node| node.slot.get() != own)
             .map(Into::into)
             .collect();
-        let statuses: Arc<[NodeStatus]> = self.statuses(others).await.into();
+        let statuses: Arc<[NodeStatus]> = self.statuses(others, contacts).await.into();
         *told = Some((Instant::now(), Arc::clone(&statuses)));
         statuses
     }
 
-    async fn statuses(&self, others: Vec<Endpoint>) -> Vec<NodeStatus> {
+    async fn statuses(&self, others: Vec<Endpoint>, contacts: &[Contact]) -> Vec<NodeStatus> {
         let slots: Vec<_> = others.iter().map(|node| node.slot).collect();
-        let Ok(client) = Client::new(others, &self.key, ClientSettings::default()) else {
+        let Ok(client) = Client::with_contacts(others, contacts, &self.key, ClientSettings::default()) else {
             return Vec::new();
         };
         let mut asked = JoinSet::new();

@@ -11,8 +11,11 @@ use std::time::Duration;
 
 use quinn::ClientConfig;
 use quipu_crypto::id::Slot;
+use quipu_crypto::key::PublicKey;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::connect::first_to_connect;
+use super::resolve::{DnsError, resolve};
 use super::session::{self, Peer};
 use super::shared::Shared;
 use super::{PeerAddress, transport};
@@ -22,18 +25,24 @@ use crate::peer_protocol::PEER_ALPN;
 
 /// Longest wait for the answer to a dial; the first packet is repeated after 60 ms, 180 ms, 420 ms.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a first look-up is waited for before the log says so. It goes on, and the next dial uses its answer.
+const DNS_WAIT: Duration = Duration::from_secs(2);
 /// First pause after a dial that failed, and the pause after one that nobody answered.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 /// Longest pause.
 const LAST_PAUSE: Duration = Duration::from_secs(1);
 /// A session that lasted so long was a good one.
 const GOOD_SESSION: Duration = Duration::from_secs(2);
+/// Most reasons that are remembered as logged for one peer.
+const MAX_REASONS: usize = 16;
 
 /// Why a dial failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DialError {
-    #[error("'{address}' has no address: {reason}")]
-    Resolve { address: String, reason: String },
+    #[error(transparent)]
+    Dns(#[from] DnsError),
+    #[error("the node at {0} has another key, {1}")]
+    OtherKey(SocketAddr, PublicKey),
     #[error("no answer")]
     Silent,
     #[error("closed with {0:?}")]
@@ -65,7 +74,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 /// Keeps a session with one peer as long as the node runs.
 async fn keep(shared: Arc<Shared>, slot: Slot) {
     let mut pause = FIRST_PAUSE;
-    let mut said = String::new();
+    let mut said = BTreeSet::new();
     for attempt in 0_usize.. {
         let peer = tokio::select! {
             peer = known(&shared, slot, attempt) => peer,
@@ -75,6 +84,7 @@ async fn keep(shared: Arc<Shared>, slot: Slot) {
             dialled = connect(&shared, &peer, PEER_ALPN) => dialled,
             _ = shared.closed() => return,
         };
+        let address = peer.address.clone();
         pause = match dialled {
             Ok(connection) => {
                 let begun = Instant::now();
@@ -85,11 +95,11 @@ async fn keep(shared: Arc<Shared>, slot: Slot) {
                 };
                 let kept = connection.clone();
                 let was_up = session::run(&shared, peer, connection).await;
-                said = if was_up {
-                    String::new()
+                if was_up {
+                    said.clear();
                 } else {
-                    tell(slot, &refusal(&kept), &said)
-                };
+                    tell(slot, &address, &refusal(&kept), &mut said);
+                }
                 if was_up && begun.elapsed() > GOOD_SESSION {
                     FIRST_PAUSE
                 } else {
@@ -102,7 +112,7 @@ async fn keep(shared: Arc<Shared>, slot: Slot) {
                 } else {
                     longer(pause)
                 };
-                said = tell(slot, &error, &said);
+                tell(slot, &address, &error, &mut said);
                 next
             }
         };
@@ -113,13 +123,15 @@ async fn keep(shared: Arc<Shared>, slot: Slot) {
     }
 }
 
-/// Says why a peer is not reached, once until the reason changes.
-fn tell(slot: Slot, error: &DialError, said: &str) -> String {
-    let text = error.to_string();
-    if text != said {
-        tracing::warn!(peer = %slot, reason = text, "peer is not reached; dialling on");
+/// Logs why a peer is not reached, once for each address and reason.
+fn tell(slot: Slot, address: &str, error: &DialError, said: &mut BTreeSet<(String, String)>) {
+    if said.len() >= MAX_REASONS {
+        said.clear();
     }
-    text
+    let reason = error.to_string();
+    if said.insert((address.to_owned(), reason.clone())) {
+        tracing::warn!(peer = %slot, address, reason, "peer is not reached; dialling on");
+    }
 }
 
 /// Why a connection that was made was not accepted.
@@ -138,7 +150,7 @@ fn dial_error(error: &quinn::ConnectionError) -> DialError {
     }
 }
 
-/// Waits until the peer is in the directory. While it changes key or address it has two: they take turns.
+/// Waits until the peer is in the directory. It may have several keys or addresses, which take turns.
 async fn known(shared: &Shared, slot: Slot, attempt: usize) -> PeerAddress {
     loop {
         let found = shared.directory.borrow().peer(slot, attempt).cloned();
@@ -151,31 +163,42 @@ async fn known(shared: &Shared, slot: Slot, attempt: usize) -> PeerAddress {
 
 /// A connection to the peer's address on which the peer has shown its key; it may still refuse ours.
 pub(crate) async fn connect(shared: &Shared, peer: &PeerAddress, alpn: &[u8]) -> Result<quinn::Connection, DialError> {
-    let crypto = shared.identity.client(peer.key, alpn);
-    let crypto = crypto.map_err(|error| DialError::Refused(error.to_string()))?;
-    let mut config = ClientConfig::new(Arc::new(crypto));
-    config.transport_config(Arc::new(transport::dialling(shared.times())));
-    let dial = async {
-        let address = resolve(&peer.address, shared.settings.listen).await?;
-        let connecting = shared.endpoint.connect_with(config, address, SERVER_NAME);
-        let connecting = connecting.map_err(|error| DialError::Refused(error.to_string()))?;
-        connecting.await.map_err(|error| dial_error(&error))
+    let addresses = resolve(std::slice::from_ref(&peer.address), DNS_WAIT).await?;
+    let limit = DIAL_TIMEOUT.max(shared.settings.handshake_timeout / 2);
+    let dial = |address| async move {
+        let made = timeout(limit, handshake(shared, address, peer.key, alpn)).await;
+        made.unwrap_or(Err(DialError::Silent))
     };
-    timeout(DIAL_TIMEOUT, dial).await.unwrap_or(Err(DialError::Silent))
+    first_to_connect(addresses, dial).await.map_err(|errors| {
+        // What a node has said explains more than an address that is silent.
+        let is_silent = |error: &DialError| matches!(error, DialError::Silent);
+        errors.into_iter().min_by_key(is_silent).unwrap_or(DialError::Silent)
+    })
 }
 
-/// The first address of that name that the socket can reach.
-pub(crate) async fn resolve(address: &str, from: SocketAddr) -> Result<SocketAddr, DialError> {
-    let failed = |reason: String| DialError::Resolve {
-        address: address.to_owned(),
-        reason,
+async fn handshake(
+    shared: &Shared,
+    address: SocketAddr,
+    key: PublicKey,
+    alpn: &[u8],
+) -> Result<quinn::Connection, DialError> {
+    let refused = |error: &dyn std::fmt::Display| DialError::Refused(format!("{address}: {error}"));
+    let (crypto, other_key) = shared.identity.client(key, alpn).map_err(|error| refused(&error))?;
+    let mut config = ClientConfig::new(Arc::new(crypto));
+    config.transport_config(Arc::new(transport::dialling(shared.times())));
+    let listening = shared.endpoint.local_addr().map_err(|error| refused(&error))?;
+    let is_dual_stack = listening.is_ipv6() && listening.ip().is_unspecified();
+    let socket = if is_dual_stack || listening.is_ipv4() == address.is_ipv4() {
+        shared.endpoint.clone()
+    } else {
+        shared.outgoing.towards(address).map_err(|error| refused(&error))?
     };
-    let mut found = tokio::net::lookup_host(address)
-        .await
-        .map_err(|error| failed(error.to_string()))?;
-    found
-        .find(|found| found.is_ipv4() == from.is_ipv4())
-        .ok_or_else(|| failed("none of the right IP version".to_owned()))
+    let connecting = socket.connect_with(config, address, SERVER_NAME);
+    let connected = connecting.map_err(|error| refused(&error))?.await;
+    connected.map_err(|error| match other_key.get() {
+        Some(key) => DialError::OtherKey(address, *key),
+        None => dial_error(&error),
+    })
 }
 
 fn longer(pause: Duration) -> Duration {

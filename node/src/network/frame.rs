@@ -88,9 +88,17 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// The next frame's bytes, or none where the stream ended after a whole frame.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
+        self.next_with_progress(|| {}).await
+    }
+
+    /// Like [`Self::next`]; calls `progress` whenever a further part of the frame has arrived, but not all of it.
+    pub(crate) async fn next_with_progress(&mut self, progress: impl Fn()) -> Result<Option<Bytes>, FrameError> {
         loop {
             if let Some(frame) = self.buffered()? {
                 return Ok(Some(frame));
+            }
+            if !self.buffer.is_empty() {
+                progress();
             }
             if self.buffer.capacity().saturating_sub(self.buffer.len()) < READ_BYTES / 4 {
                 self.buffer.reserve(READ_BYTES);

@@ -5,7 +5,7 @@
 //! elsewhere (`accept`), so that a stranger gets a typed code and not a TLS alert.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use quipu_crypto::key::{PublicKey, SecretKey};
@@ -25,6 +25,9 @@ use rustls::{
 
 /// The name that dialled nodes are given; nothing depends on it, and it is not sent.
 pub(crate) const SERVER_NAME: &str = "node.quipu";
+
+/// Set if a dialled node showed another key than the expected one. The node has not proven that it holds this key.
+pub(crate) type OtherKey = Arc<OnceLock<PublicKey>>;
 
 /// The node's or client's own key in the form in which TLS signs with it.
 #[derive(Clone)]
@@ -66,14 +69,17 @@ impl Identity {
     }
 
     /// TLS of the dialling side: only `expected` will do, and only this protocol.
-    pub(crate) fn client(&self, expected: PublicKey, alpn: &[u8]) -> Result<QuicClientConfig, Error> {
-        let config = self.client_tls(expected, alpn)?;
-        QuicClientConfig::try_from(config).map_err(|error| Error::General(error.to_string()))
+    pub(crate) fn client(&self, expected: PublicKey, alpn: &[u8]) -> Result<(QuicClientConfig, OtherKey), Error> {
+        let other = OtherKey::default();
+        let config = self.client_tls(expected, alpn, Arc::clone(&other))?;
+        let config = QuicClientConfig::try_from(config).map_err(|error| Error::General(error.to_string()))?;
+        Ok((config, other))
     }
 
     /// The same before QUIC, so that tests can make a worse client of it.
-    pub(crate) fn client_tls(&self, expected: PublicKey, alpn: &[u8]) -> Result<ClientConfig, Error> {
+    pub(crate) fn client_tls(&self, expected: PublicKey, alpn: &[u8], other: OtherKey) -> Result<ClientConfig, Error> {
         let verifier = PinnedKey {
+            other,
             expected,
             algorithms: self.provider.signature_verification_algorithms,
         };
@@ -179,6 +185,7 @@ impl ClientCertVerifier for AnyKey {
 #[derive(Debug)]
 struct PinnedKey {
     expected: PublicKey,
+    other: OtherKey,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -191,9 +198,11 @@ impl ServerCertVerifier for PinnedKey {
         _ocsp_response: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if raw_key(end_entity, intermediates)? == self.expected {
+        let shown = raw_key(end_entity, intermediates)?;
+        if shown == self.expected {
             Ok(ServerCertVerified::assertion())
         } else {
+            self.other.get_or_init(|| shown);
             Err(Error::InvalidCertificate(
                 CertificateError::ApplicationVerificationFailure,
             ))

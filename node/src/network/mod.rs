@@ -8,11 +8,13 @@
 mod accept;
 mod bulk;
 pub(crate) mod close;
+pub(crate) mod connect;
 pub(crate) mod dial;
 pub(crate) mod frame;
 pub(crate) mod identity;
 mod peers;
 mod queue;
+pub(crate) mod resolve;
 mod runtime;
 mod service;
 mod session;
@@ -30,16 +32,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use quipu_consensus::input::SessionId;
 use quipu_crypto::id::{NetworkId, Slot};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
+use self::connect::Sockets;
 use self::identity::Identity;
 use self::shared::{Clients, Shared};
 use self::transport::Times;
 use crate::client_protocol::{Answer, Call, CloseCode};
+use crate::config::Timing;
 use crate::peer_protocol::PeerFrame;
 use crate::reply::Reply;
 
@@ -110,6 +115,14 @@ impl NetworkSettings {
             drain_timeout: Duration::from_secs(1),
         }
     }
+
+    /// Lengthens the timeouts for slow links, so that no connection is given up sooner than a leader would be.
+    pub(crate) fn with_timing(mut self, timing: &Timing) -> Self {
+        let election = Duration::from_millis(timing.engine_settings().election_max_ms);
+        self.idle_timeout = self.idle_timeout.max(election.saturating_mul(2));
+        self.handshake_timeout = self.handshake_timeout.max(election);
+        self
+    }
 }
 
 /// What happens on the connections to peers, in order for each session and class.
@@ -173,6 +186,7 @@ pub enum NetworkError {
 /// The sockets, connections and tasks of a node. Dropping it closes them at once; [`Self::close`] is kinder.
 pub struct Network {
     endpoint: quinn::Endpoint,
+    outgoing: Arc<Sockets>,
     address: SocketAddr,
     peers: Peers,
     clients: Arc<Clients>,
@@ -207,11 +221,13 @@ impl Network {
         let (alive, ended) = mpsc::channel(1);
         let peers = Peers::new();
         let clients = Arc::<Clients>::default();
+        let outgoing = Arc::<Sockets>::default();
         let drain = settings.drain_timeout;
         let shared = Arc::new(Shared {
             settings,
             identity,
             endpoint: endpoint.clone(),
+            outgoing: Arc::clone(&outgoing),
             directory,
             events: peer_events,
             peers: peers.clone(),
@@ -224,6 +240,7 @@ impl Network {
         tokio::spawn(dial::run(shared));
         Ok(Self {
             endpoint,
+            outgoing,
             address,
             peers,
             clients,
@@ -263,8 +280,17 @@ impl Network {
     pub async fn close(mut self, code: CloseCode) {
         self.closing.send_replace(Some(code));
         let _ = timeout(self.drain.saturating_add(CLOSE_TIMEOUT), self.ended.recv()).await;
-        self.endpoint.close(code.number(), b"");
-        let _ = timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await;
+        let sockets = self.close_sockets(code);
+        let _ = timeout(CLOSE_TIMEOUT, join_all(sockets.iter().map(quinn::Endpoint::wait_idle))).await;
+    }
+
+    fn close_sockets(&self, code: CloseCode) -> Vec<quinn::Endpoint> {
+        let mut sockets = self.outgoing.take();
+        sockets.push(self.endpoint.clone());
+        for socket in &sockets {
+            socket.close(code.number(), b"");
+        }
+        sockets
     }
 }
 
@@ -282,7 +308,7 @@ impl ClientCount {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        self.endpoint.close(CloseCode::Stopping.number(), b"");
+        self.close_sockets(CloseCode::Stopping);
     }
 }
 

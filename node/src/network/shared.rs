@@ -9,6 +9,7 @@ use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use tokio::sync::{mpsc, watch};
 
+use super::connect::Sockets;
 use super::identity::Identity;
 use super::peers::Peers;
 use super::transport::Times;
@@ -22,7 +23,10 @@ const MAX_CONNECTIONS_PER_CLIENT: usize = 64;
 pub(crate) struct Shared {
     pub(crate) settings: NetworkSettings,
     pub(crate) identity: Identity,
+    /// The listening socket. Peers are dialled from it too, if it has their IP version.
     pub(crate) endpoint: quinn::Endpoint,
+    /// For peers with the other IP version.
+    pub(crate) outgoing: Arc<Sockets>,
     pub(crate) directory: watch::Receiver<Arc<Directory>>,
     pub(crate) events: mpsc::Sender<PeerEvent>,
     pub(crate) peers: Peers,

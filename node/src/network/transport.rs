@@ -5,14 +5,14 @@
 //! The key of stateless resets is derived from the node's, so peers learn of its restart at their first packet.
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::congestion::CubicConfig;
 use quinn::{EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use quipu_crypto::key::SecretKey;
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, Type};
 
 /// Most bytes in flight on one stream.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
@@ -137,11 +137,25 @@ pub(crate) fn client_endpoint() -> EndpointConfig {
 /// The usual 208 KiB overflow when clients send all at once; what is lost then costs its senders time, and the peers
 /// their calm. Where the system allows less (`net.core.rmem_max`), that is taken.
 pub(crate) fn socket(address: SocketAddr) -> io::Result<UdpSocket> {
-    let socket = UdpSocket::bind(address)?;
+    let socket = bind(address)?;
     if let Err(error) = SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER) {
         tracing::debug!(%error, "keeping the default room at the socket");
     }
     Ok(socket)
+}
+
+/// Binds a UDP socket. `[::]` means every interface with both IP versions, or with IPv4 on a machine without IPv6.
+pub(crate) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
+    if address.ip() != Ipv6Addr::UNSPECIFIED {
+        return UdpSocket::bind(address);
+    }
+    let Ok(socket) = Socket::new(Domain::IPV6, Type::DGRAM, None) else {
+        return UdpSocket::bind((Ipv4Addr::UNSPECIFIED, address.port()));
+    };
+    // The system's default depends on `net.ipv6.bindv6only`.
+    socket.set_only_v6(false)?;
+    socket.bind(&address.into())?;
+    Ok(socket.into())
 }
 
 fn large_packets(config: &mut EndpointConfig) {

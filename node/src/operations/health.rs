@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
+use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::store::Store;
 use tokio::sync::{Mutex, oneshot};
 
@@ -25,6 +26,8 @@ use crate::verified::VerifiedMemory;
 const STUCK: Duration = Duration::from_secs(10);
 /// A node that is further behind is not ready.
 pub const LAG: Duration = Duration::from_secs(2);
+/// The chain's time is reported as ahead beyond this: twice what a follower accepts from a leader.
+pub const CHAIN_AHEAD_WARNING_MS: u64 = 2 * MAX_TIME_AHEAD_MS;
 /// For so long an answer is given again.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
@@ -54,7 +57,7 @@ pub struct Running {
 /// What is wrong with a node, and in which part of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failing {
-    /// `start`, `loop`, `membership`, `disk`, `leader` or `lag`.
+    /// `start`, `loop`, `membership`, `disk`, `leader` or `lag`; in a warning, `clock` or `chain_time`.
     pub part: &'static str,
     /// What is wrong there, for people.
     pub reason: String,
@@ -102,6 +105,30 @@ impl Health {
             let text = format!("the node's loop has done nothing for {} s", since.as_secs());
             Err(Failing::new("loop", text))
         })
+    }
+
+    /// What is wrong without keeping the node from serving clients. The chain's time is the same on every node, so
+    /// failing readiness for it would only take the whole network out of a load balancer.
+    pub(crate) fn warnings(&self) -> Vec<Failing> {
+        let Some(Running { status, .. }) = self.running() else {
+            return Vec::new();
+        };
+        let (chain_ahead_ms, clock) = (status.chain_ahead_ms(), status.get().clock);
+        let chain = (chain_ahead_ms > CHAIN_AHEAD_WARNING_MS).then(|| {
+            let seconds = chain_ahead_ms / 1_000;
+            let text =
+                format!("the chain's time is {seconds} s ahead of the clock; see \"Clocks\" in docs/deployment.md");
+            Failing::new("chain_time", text)
+        });
+        let clock = clock.wrong.then(|| {
+            let side = if clock.ahead_ms < 0 { "behind" } else { "ahead of" };
+            let seconds = clock.ahead_ms.unsigned_abs() / 1_000;
+            Failing::new(
+                "clock",
+                format!("this node's clock is {seconds} s {side} the other voters'"),
+            )
+        });
+        chain.into_iter().chain(clock).collect()
     }
 
     /// Whether clients may be sent here.

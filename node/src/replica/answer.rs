@@ -213,7 +213,7 @@ impl Replica {
             let expires_at = unsettled.transaction.body().expires_at;
             if expires_at <= reached {
                 expired.push(unsettled.transaction.id());
-            } else if expires_at <= moment.wall {
+            } else if expires_at <= self.time(moment.now) {
                 overdue = Some(overdue.map_or(expires_at, |later| later.max(expires_at)));
             } else if nothing_to_send && unsettled.is_due(moment.now) {
                 silent.push(arrival);

@@ -251,7 +251,7 @@ impl Replica {
     pub(super) fn certify_next(&mut self, now: Tick) {
         let certifying = &mut self.certifying;
         let patience = if certifying.under_way {
-            CERTIFY_AGAIN_MS
+            self.timing.scaled(CERTIFY_AGAIN_MS)
         } else {
             CERTIFY_INTERVAL_MS
         };

@@ -15,6 +15,7 @@ use quipu_ledger::membership::{Membership, Node, SignedRequest};
 use quipu_ledger::rules::quorum::majority;
 
 use super::{Action, Moment, Replica};
+use crate::address;
 use crate::client_protocol::ChangeRefusal;
 use crate::limits::PROMOTION_MS;
 use crate::members::Standing;
@@ -45,6 +46,8 @@ impl Replica {
         let block = block.map_err(ChangeRefusal::Invalid)?;
         tip.check_stored(block.block())
             .map_err(|fault| ChangeRefusal::Invalid(fault.to_string()))?;
+        address::check_distinct(tip.membership(), &asked)
+            .map_err(|shared| ChangeRefusal::Invalid(shared.to_string()))?;
         let peers = self.engine.status().peers;
         let answering = Answering {
             own: self.slot,

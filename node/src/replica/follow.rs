@@ -13,7 +13,6 @@ use quipu_consensus::message::{Append, Message};
 use quipu_crypto::id::{BlockId, Slot, Term};
 use quipu_ledger::block::Executed;
 use quipu_ledger::evidence::SignedHeader;
-use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 
 use super::{Action, Moment, Replica};
 use crate::chain_block::{ChainBlock, clip, take_blocks, with_blocks};
@@ -219,9 +218,7 @@ impl Replica {
         if header.height <= self.committed.height {
             return Verdict::Pass; // known here; the engine compares its hash
         }
-        let tip = self.chain.tip().header();
-        let ahead = header.time.since(moment.wall) > MAX_TIME_AHEAD_MS;
-        if ahead && header.term == append.term && header.time != tip.time {
+        if header.height > append.commit.height && self.is_from_the_future(moment, header) {
             tracing::warn!(height = %header.height, time = %header.time, "a block is too far ahead of the clock");
             return Verdict::Early;
         }

@@ -25,6 +25,9 @@ use crate::limits::{
     UNEXECUTED_BLOCKS,
 };
 
+/// Clients can ask for an empty block, to settle an expiry or to get a fresh proof. They get at most one in this time.
+const REQUESTED_BLOCK_INTERVAL_MS: u64 = 1_000;
+
 /// What only a leader needs.
 #[derive(Debug)]
 pub(super) struct Leading {
@@ -37,6 +40,8 @@ pub(super) struct Leading {
     last_transactions: Height,
     /// Earliest expiry that somebody waits for.
     expiry: Option<TimeMs>,
+    /// When a block last reached an expiry that was waited for.
+    expiry_served_at: Option<Tick>,
     /// When the last block was cut.
     cut_at: Tick,
     /// Peers whose clients wait for what the next block brings.
@@ -51,6 +56,7 @@ impl Leading {
             executed_order: VecDeque::new(),
             last_transactions,
             expiry: None,
+            expiry_served_at: None,
             cut_at: Tick(0),
             awaiting: BTreeSet::new(),
         }
@@ -84,6 +90,11 @@ impl Leading {
             return;
         }
         self.expiry = Some(self.expiry.map_or(expiry, |earlier| earlier.min(expiry)));
+    }
+
+    /// The expiry that a client is waiting for, if a block of this time reaches it.
+    pub(super) fn awaited_time(&self, time: TimeMs) -> Option<TimeMs> {
+        self.expiry.filter(|expiry| *expiry <= time)
     }
 
     pub(super) fn executed(&mut self, results: &[TransactionResult]) {
@@ -194,7 +205,7 @@ impl Replica {
             if proposal.opening || !self.ready_to_cut(moment) {
                 return;
             }
-            let time = moment.wall.max(self.chain.tip().header().time);
+            let time = self.block_time(moment);
             let latest = self.chain.tip().membership().parameters.latest_expiry(time);
             let (leading, expiries) = (&self.leading, time.next()..=latest);
             let taken = self
@@ -207,12 +218,12 @@ impl Replica {
             }
             self.leading.in_chain.extend(taken.iter().map(|tx| tx.id()));
             self.leading.cut_at = moment.now;
-            if self.leading.expiry.is_some_and(|expiry| expiry <= time) {
-                self.leading.expiry = None;
-            }
             let items = taken.into_iter().map(|tx| tx.transaction().clone()).collect();
             let before = self.chain.tip().id().height;
             self.propose(moment, Items::Transactions(items), out);
+            if self.leading.awaited_time(time).is_some() {
+                (self.leading.expiry, self.leading.expiry_served_at) = (None, Some(moment.now));
+            }
             self.drain(moment, out);
             if self.chain.tip().id().height == before {
                 return;
@@ -241,11 +252,10 @@ impl Replica {
 
     fn empty_block_is_due(&self, moment: &Moment<'_>) -> bool {
         let tip = self.chain.tip().header();
-        if self
-            .leading
-            .expiry
-            .is_some_and(|expiry| expiry <= moment.wall && tip.time < expiry)
-        {
+        let awaited = self.leading.awaited_time(self.block_time(moment));
+        let served_at = self.leading.expiry_served_at;
+        let may_serve = served_at.is_none_or(|at| moment.now.since(at) >= REQUESTED_BLOCK_INTERVAL_MS);
+        if may_serve && awaited.is_some_and(|expiry| tip.time < expiry) {
             return true;
         }
         let idle = moment.now.0.saturating_sub(self.leading.cut_at.0) >= IDLE_NAMING_MS;
@@ -282,11 +292,11 @@ impl Replica {
     }
 
     pub(super) fn make_block(&self, moment: &Moment<'_>, term: Term, items: Items) -> Result<ChainBlock, String> {
+        let time = self.time_for(moment, &items);
         let body = Body {
             items,
             certificate: self.certificate_to_carry(),
         };
-        let time = moment.wall.max(self.chain.tip().header().time);
         let header = self
             .chain
             .tip()

@@ -197,7 +197,8 @@ impl Replica {
     /// for the others where that may help.
     pub(super) fn expire_reads(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         let now = moment.now.0;
-        let late = move |since: &Tick| now.saturating_sub(since.0) >= READ_WAIT_MS;
+        let patience = READ_WAIT_MS.max(self.timing.election_ms.saturating_mul(2));
+        let late = move |since: &Tick| now.saturating_sub(since.0) >= patience;
         let reads = &mut self.reads;
         let mut given_up: Vec<Ticket> = Vec::new();
         let mut give_up = |readers: &mut Vec<Reader>| {

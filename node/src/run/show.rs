@@ -23,6 +23,7 @@ impl Runner {
                 .map_or_else(|| "none".to_owned(), |leader| leader.to_string());
             tracing::info!(role = role(status.role), term = %status.term, leader, tip = %status.tip, "role");
         }
+        self.hands.status.set_time(self.replica.time(self.ticks.now()));
         let clock = self.replica.clock();
         if clock.wrong != self.clock_wrong {
             self.clock_wrong = clock.wrong;

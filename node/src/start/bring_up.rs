@@ -6,7 +6,7 @@
 //! its disk. Where it does not succeed, the node begins as it is and gets every block. Leaves judging what comes to
 //! `quipu_ledger::snapshot`, and whom to ask to `suppliers`.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,6 +27,7 @@ use crate::client_protocol::{ArrivalStep, Arriving, CloseCode, Supply, SupplyCal
 use crate::config::DATA_DIR;
 use crate::evidence;
 use crate::init::INCARNATION_FILE;
+use crate::network::transport;
 use crate::scrub;
 use crate::status::SharedStatus;
 use crate::suppliers::{Outside, Suppliers};
@@ -87,9 +88,10 @@ pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Res
         place.node.slot,
         place.keys.in_use().clone(),
     );
+    let contacts = prepared.config.contacts.clone();
     let (done, ended) = oneshot::channel();
     let begun = thread::Builder::new().name("arrival".to_owned()).spawn(move || {
-        let brought = match Suppliers::new(&membership, slot, &key) {
+        let brought = match Suppliers::with_contacts(&membership, &contacts, slot, &key) {
             Ok(suppliers) => job.run(store, suppliers),
             Err(_) => Ok(Some(store)),
         };
@@ -124,7 +126,7 @@ pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Res
 /// What has listened lets go of its address a moment after it is closed; the node is about to listen there itself.
 async fn released(address: SocketAddr) {
     let begun = Instant::now();
-    while UdpSocket::bind(address).is_err() && begun.elapsed() < RELEASE {
+    while transport::bind(address).is_err() && begun.elapsed() < RELEASE {
         tokio::time::sleep(PAUSE).await;
     }
 }

@@ -77,7 +77,7 @@ impl Parts {
             height: restart.base.membership_height(),
             membership: Arc::clone(restart.base.membership()),
         };
-        let roll = Roll::new(own(prepared, place), committed, told.clone());
+        let roll = Roll::new(own(prepared, place), committed, told.clone()).with_contacts(&prepared.config.contacts);
         let (events, run_queue) = crossbeam_channel::bounded(EVENT_QUEUE);
         let (admitted, admitted_queue) = crossbeam_channel::bounded(ADMITTED_QUEUE);
         let inbox = Inbox {
@@ -122,7 +122,8 @@ impl Parts {
         shared.begin_watches(prepared, &events);
         shared.begin_history(prepared, node.slot, keys.in_use(), &events);
         let hands = shared.begin_workers(executor, kept.file, &events, to_inspector, (network.peers(), roll));
-        let runner = Runner::new(Replica::new(restart.beginning), ticks, hands);
+        let replica = Replica::new(restart.beginning).with_timing(prepared.extra.timing);
+        let runner = Runner::new(replica, ticks, hands);
         let (ended, runner_ended) = oneshot::channel();
         spawn("replica", move || run_loop(runner, &inbox, ended));
         Ok(Self {
@@ -193,7 +194,7 @@ impl Listens<'_> {
         let network = prepared.genesis.network_id();
         let settings = NetworkSettings {
             max_clients: prepared.config.max_clients,
-            ..NetworkSettings::new(prepared.config.listen, self.slot, network)
+            ..NetworkSettings::new(prepared.config.listen, self.slot, network).with_timing(&prepared.extra.timing)
         };
         Network::start(settings, self.key, self.directory, peer_events, service)
     }

@@ -14,9 +14,8 @@ use quipu_ledger::membership::{Membership, Node};
 use quipu_ledger::store::{BlockDamage, Store, StoreError};
 
 use super::{Prepared, StartError};
-use crate::client::{Client, ClientSettings, Endpoint};
+use crate::client::{Client, ClientSettings, KnownNetwork};
 use crate::client_protocol::{Answer, Call};
-use crate::config::Contact;
 use crate::init;
 use crate::keys::Keys;
 use crate::members::Standing;
@@ -68,10 +67,11 @@ pub(super) async fn find(prepared: &Prepared, store: &Store) -> Result<Place, St
     }
     // Once a change of key is through, the others know no other than the next one.
     let keys = || next.into_iter().chain([&prepared.key]);
+    let in_force = store.block(known.height).map_err(failed)?;
     let mut said = false;
     loop {
         for key in keys() {
-            if let Some(told) = ask(prepared, &known.membership, key).await
+            if let Some(told) = ask(prepared, in_force.as_ref(), key).await
                 && let Some(node) = own_node(prepared, &told.membership).cloned()
             {
                 return here(prepared, node, Some(told).filter(|told| told.height > known.height));
@@ -146,8 +146,12 @@ pub(super) fn standing(store: &Store, at: Height) -> Result<Standing, StoreError
 }
 
 /// The membership that the others have executed last, where they let `key` ask.
-async fn ask(prepared: &Prepared, known: &Membership, key: &SecretKey) -> Option<Standing> {
-    let client = Client::new(endpoints(prepared, known), key, ClientSettings::default()).ok()?;
+async fn ask(prepared: &Prepared, in_force: Option<&Block>, key: &SecretKey) -> Option<Standing> {
+    let network = KnownNetwork::new(prepared.genesis.block()).trusting(in_force?.clone());
+    let network = network
+        .with_contacts(&prepared.config.contacts)
+        .without(prepared.incarnation);
+    let client = Client::for_network(network, key, ClientSettings::default()).ok()?;
     let asked = async {
         let last = block(&client, None).await?;
         let height = last.header().membership;
@@ -165,16 +169,4 @@ async fn block(client: &Client, height: Option<Height>) -> Option<Block> {
         Ok(Answer::Block { block, .. }) => Block::decode(&block?).ok(),
         _ => None,
     }
-}
-
-/// Everybody whom the own chain knows, and whom the configuration adds.
-fn endpoints(prepared: &Prepared, known: &Membership) -> Vec<Endpoint> {
-    let nodes = known
-        .nodes
-        .iter()
-        .filter(|node| node.incarnation != prepared.incarnation);
-    nodes
-        .map(Endpoint::from)
-        .chain(prepared.config.contacts.iter().map(Contact::endpoint))
-        .collect()
 }

@@ -27,7 +27,7 @@ use super::{Prepared, StartError, kept, lock, open_store, place, restore};
 use crate::chain_block::configuration;
 use crate::client::{Client, ClientSettings, Endpoint};
 use crate::client_protocol::{Answer, Call, NodeStatus};
-use crate::config::DATA_DIR;
+use crate::config::{Contact, DATA_DIR};
 use crate::keys::Keys;
 use crate::request_file::RequestFile;
 use crate::watermark::{WATERMARK_FILE, WatermarkFile};
@@ -165,7 +165,7 @@ impl Survivor {
         let noted = noted.unwrap_or_default();
         let held = noted.accepted.height <= height && kept::holds(&store, noted.accepted);
         let survivor = Self {
-            others: ask_others(tip.membership(), &node, &key).await,
+            others: ask_others(tip.membership(), &prepared.config.contacts, &node, &key).await,
             certificate: restore::certificate(&store, &tip),
             lost: (!held).then_some(noted.accepted),
             claimed: noted.start,
@@ -325,13 +325,13 @@ fn broken(store: &Store, error: &impl ToString) -> RecoverError {
 }
 
 /// All others of a membership, each asked where it stands.
-async fn ask_others(membership: &Membership, own: &Node, key: &SecretKey) -> Vec<Other> {
+async fn ask_others(membership: &Membership, contacts: &[Contact], own: &Node, key: &SecretKey) -> Vec<Other> {
     let mut asked = JoinSet::new();
     let mut slots = vec![own.slot];
     for node in membership.outgoing.iter().chain(&membership.nodes) {
         if !slots.contains(&node.slot) {
             slots.push(node.slot);
-            asked.spawn(ask(node.clone(), key.clone()));
+            asked.spawn(ask(node.clone(), contacts.to_vec(), key.clone()));
         }
     }
     let mut others = asked.join_all().await;
@@ -339,9 +339,11 @@ async fn ask_others(membership: &Membership, own: &Node, key: &SecretKey) -> Vec
     others
 }
 
-async fn ask(node: Node, key: SecretKey) -> Other {
+async fn ask(node: Node, contacts: Vec<Contact>, key: SecretKey) -> Other {
     let mut status = None;
-    if let Ok(client) = Client::new(vec![Endpoint::from(&node)], &key, ClientSettings::default()) {
+    if let Ok(client) = Client::with_contacts(vec![Endpoint::from(&node)], &contacts, &key, ClientSettings::default()) {
+        // A slow resolver must not make a running node look lost.
+        client.resolve_names().await;
         if let Ok(Answer::Status(answer)) = client.call(Call::Status, ASK).await {
             status = Some(answer).filter(|answer| answer.slot == node.slot);
         }

@@ -13,9 +13,15 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::client::{Client, ClientError, ClientSettings, Endpoint};
 use crate::client_protocol::{Answer, Call};
+use crate::config::Contact;
 
 /// How long one may be silent: a chunk takes a while on a slow line.
 const QUIET: Duration = Duration::from_secs(10);
+
+/// See [`call_while_arriving`]. Far more than keep-alive packets amount to.
+const LEAST_PROGRESS_BYTES: u64 = 64 * 1024;
+/// The longest answer fits into this many periods at the least progress.
+const MAX_PERIODS: u32 = 64;
 
 /// See the module.
 pub trait Outside {
@@ -52,7 +58,7 @@ pub struct Lines {
 
 impl Lines {
     /// To these nodes, which know `key`.
-    pub(super) fn new(peers: Vec<Endpoint>, key: &SecretKey) -> Result<Self, ClientError> {
+    pub(super) fn new(peers: Vec<Endpoint>, contacts: &[Contact], key: &SecretKey) -> Result<Self, ClientError> {
         let settings = ClientSettings {
             request_timeout: QUIET,
             ..ClientSettings::default()
@@ -60,7 +66,7 @@ impl Lines {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.map_err(|error| ClientError::Setup(error.to_string()))?;
         let context = runtime.enter();
-        let client = Client::new(peers, key, settings)?;
+        let client = Client::with_contacts(peers, contacts, key, settings)?;
         drop(context);
         Ok(Self { client, runtime })
     }
@@ -70,12 +76,11 @@ impl Outside for Lines {
     fn ask(&self, nodes: &[Slot], call: &Call, within: Duration) -> Vec<Option<Answer>> {
         let asked = nodes.iter().map(|node| {
             let (client, node, call) = (self.client.clone(), *node, call.clone());
-            self.runtime
-                .spawn(async move { client.call_node(node, call, within).await })
+            self.runtime.spawn(call_while_arriving(client, node, call, within))
         });
         let asked: Vec<_> = asked.collect();
         let answers = asked.into_iter().map(|answer| match self.runtime.block_on(answer) {
-            Ok(Ok(answer)) => Some(answer),
+            Ok(Some(Ok(answer))) => Some(answer),
             other => {
                 tracing::debug!(?other, "a node does not answer");
                 None
@@ -87,5 +92,25 @@ impl Outside for Lines {
     fn close(self) {
         self.runtime.block_on(self.client.close());
         self.runtime.shutdown_background();
+    }
+}
+
+/// Calls a node, and gives up when less than [`LEAST_PROGRESS_BYTES`] have arrived `within` a period. A chunk of some
+/// megabytes takes minutes on a slow link.
+async fn call_while_arriving(
+    client: Client,
+    node: Slot,
+    call: Call,
+    within: Duration,
+) -> Option<Result<Answer, ClientError>> {
+    let mut answer = std::pin::pin!(client.call_node(node, call, within.saturating_mul(MAX_PERIODS)));
+    loop {
+        let before = client.received_bytes(node);
+        if let Ok(answer) = tokio::time::timeout(within, &mut answer).await {
+            return Some(answer);
+        }
+        if client.received_bytes(node).saturating_sub(before) < LEAST_PROGRESS_BYTES {
+            return None;
+        }
     }
 }

@@ -18,6 +18,7 @@ mod founding;
 // Tests.
 mod admission;
 mod certificates;
+mod clocks;
 mod lies;
 mod released_paths;
 mod replica_cluster;

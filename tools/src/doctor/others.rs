@@ -3,19 +3,21 @@
 
 use std::time::{Duration, Instant};
 
-use quipu_crypto::id::Incarnation;
+use quipu_crypto::id::{Incarnation, TimeMs};
 use quipu_crypto::key_file;
 use quipu_ledger::membership::{Membership, Node};
-use quipu_node::client::{Client, ClientError, ClientSettings};
+use quipu_node::client::{Client, ClientError, ClientSettings, KnownNetwork};
 use quipu_node::client_protocol::{Answer, Call, Measures, NodeStatus};
 use quipu_node::clock;
 use quipu_node::config::KEY_FILE;
+use quipu_node::operations::health::CHAIN_AHEAD_WARNING_MS;
 use quipu_node::start::Prepared;
 
 use super::Finding;
 use crate::change::InForce;
 use crate::failure::Failure;
 use crate::session::{block_on, endpoints};
+use crate::value::time_text;
 
 /// How long a node may take to answer.
 const ASK: Duration = Duration::from_secs(3);
@@ -33,16 +35,25 @@ struct Told {
 
 pub(super) fn examine(prepared: &Prepared, passphrase: Option<&str>, running: bool) -> Result<Vec<Finding>, Failure> {
     let key = key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?;
-    let told = block_on(async {
-        let client = |membership| Client::new(endpoints(membership), &key, ClientSettings::default());
-        let founders = client(prepared.genesis.membership())?;
-        let found = InForce::read(&founders, ASK).await;
-        founders.close().await;
-        let membership = found.map_or_else(|_| prepared.genesis.membership().clone(), |found| found.membership);
-        let client = client(&membership)?;
+    let (contacts, settings) = (&prepared.config.contacts, ClientSettings::default);
+    let (told, chain_time) = block_on(async {
+        let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
+        let any = Client::for_network(network, &key, settings())?;
+        any.resolve_names().await;
+        let (membership, client) = match InForce::read(&any, ASK).await {
+            Ok(InForce { membership, .. }) => {
+                let client = Client::with_contacts(endpoints(&membership), contacts, &key, settings())?;
+                client.resolve_names().await;
+                (membership, client)
+            }
+            Err(_) => (prepared.genesis.membership().clone(), any.clone()),
+        };
         let told = ask_all(&client, &membership).await;
+        let is_reachable = told.iter().any(|told| told.answer.is_ok());
+        let chain_time = if is_reachable { any.chain_time(ASK).await } else { None };
         client.close().await;
-        Ok(told)
+        any.close().await;
+        Ok((told, chain_time))
     })?;
     let (own, others): (Vec<Told>, Vec<Told>) = told
         .into_iter()
@@ -61,6 +72,7 @@ pub(super) fn examine(prepared: &Prepared, passphrase: Option<&str>, running: bo
         let ahead = others.iter().filter_map(|told| told.answer.as_ref().ok()?.2);
         findings.push(clocks(ahead.collect()));
     }
+    findings.extend(chain_time.and_then(chain_ahead));
     findings.extend(versions(&own, &others));
     Ok(findings)
 }
@@ -164,9 +176,9 @@ fn peer(told: &Told) -> Finding {
                 advice,
             )
         }
-        Err(_) => {
+        Err(error) => {
             let advice = "is it up, does its name resolve here, and is its UDP port open in both directions?";
-            Finding::doubtful(CHECK, format!("{name} at {address} does not answer"), advice)
+            Finding::doubtful(CHECK, format!("{name} at {address} does not answer: {error}"), advice)
         }
     }
 }
@@ -189,6 +201,19 @@ fn clocks(mut ahead: Vec<i64>) -> Finding {
         far if far >= OFF_MS => Finding::doubtful(CHECK, said, advice),
         _ => Finding::fine(CHECK, said),
     }
+}
+
+/// Reports a chain whose time is ahead of this machine's clock.
+fn chain_ahead(time: TimeMs) -> Option<Finding> {
+    let ahead_ms = time.since(clock::wall());
+    (ahead_ms > CHAIN_AHEAD_WARNING_MS).then(|| {
+        let (time, seconds) = (time_text(time), ahead_ms / 1_000);
+        Finding::wrong(
+            "chain time",
+            format!("the last block is dated {time}, {seconds} s ahead of this machine's clock"),
+            "correct every node's clock; then see \"Clocks\" in docs/deployment.md",
+        )
+    })
 }
 
 /// Only where they differ is there anything to say.

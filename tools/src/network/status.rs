@@ -20,7 +20,7 @@ use crate::failure::Failure;
 use crate::genesis::table;
 use crate::output::Output;
 use crate::scar;
-use crate::session::Session;
+use crate::session::{CLIENT_KEY_FILE, Session};
 
 /// How long a node may take to say where it stands.
 const ASK: Duration = Duration::from_secs(2);
@@ -49,7 +49,13 @@ pub(super) struct NodeState {
 /// `network status` for a directory or a genesis file.
 pub(super) fn run(global: &Global, identity: &Identity, output: Output) -> Result<(), Failure> {
     match &global.network {
-        Some(dir) if dir.is_dir() => show(&Place::open(dir)?, output),
+        Some(dir) if dir.is_dir() => {
+            let state = State::of(&Place::open(dir)?)?;
+            let key = Some(dir.join(CLIENT_KEY_FILE));
+            state
+                .ask_all(&Session::open(global, &Identity { key })?, output)?
+                .write(output)
+        }
         _ => {
             let session = Session::open(global, identity)?;
             let state = State {
@@ -57,7 +63,7 @@ pub(super) fn run(global: &Global, identity: &Identity, output: Output) -> Resul
                 nodes: Vec::new(),
                 recoveries: Vec::new(),
             };
-            state.ask_all(&session)?.write(output)
+            state.ask_all(&session, output)?.write(output)
         }
     }
 }
@@ -65,7 +71,7 @@ pub(super) fn run(global: &Global, identity: &Identity, output: Output) -> Resul
 /// Shows a development network.
 pub(super) fn show(place: &Place, output: Output) -> Result<(), Failure> {
     let session = place.session()?;
-    State::of(place)?.ask_all(&session)?.write(output)
+    State::of(place)?.ask_all(&session, output)?.write(output)
 }
 
 /// Shows a development network after stopping nodes. If none is left, further questions would only time out.
@@ -103,20 +109,24 @@ impl State {
     }
 
     /// Asks everybody who takes part now, also those who came after the founders.
-    fn ask_all(mut self, session: &Session) -> Result<Self, Failure> {
+    fn ask_all(mut self, session: &Session, output: Output) -> Result<Self, Failure> {
         session.run(async {
-            let (membership, client) = InForce::or_founders(session, ASK).await?;
+            let wait = session.timeout.unwrap_or(ASK);
+            let (membership, client) = InForce::or_founders(session, wait).await?;
+            for failure in client.resolve_names().await {
+                output.note(format_args!("warning: {failure}"));
+            }
             for node in &membership.nodes {
                 if !self.nodes.iter().any(|known| known.slot == node.slot) {
                     self.nodes.push(NodeState::elsewhere(node));
                 }
             }
-            let asked = self.ask(&client).await;
+            let asked = self.ask_within(&client, session.timeout).await;
             // Shown beside what is certified; without anybody to ask, nothing is.
-            if let Ok(answer) = client.call(Call::Block { height: None }, ASK).await
+            if let Ok(answer) = client.call(Call::Block { height: None }, wait).await
                 && let Ok((Some(last), _)) = crate::block::read(answer)
             {
-                let found = scar::up_to(&client, last.block.header().membership, ASK).await;
+                let found = scar::up_to(&client, last.block.header().membership, wait).await;
                 self.recoveries = found.unwrap_or_default();
             }
             client.close().await;
@@ -126,10 +136,14 @@ impl State {
 
     /// Asks every node, all at once: one that this program does not run, a service manager or a container may.
     pub(super) async fn ask(&mut self, client: &Client) -> Result<(), Failure> {
+        self.ask_within(client, None).await
+    }
+
+    async fn ask_within(&mut self, client: &Client, timeout: Option<Duration>) -> Result<(), Failure> {
         let asked = self.nodes.iter().map(|node| {
             let (client, slot) = (client.clone(), node.slot);
             let here = node.here.is_some() && node.pid.is_none();
-            let wait = if here { ASK_HERE } else { ASK };
+            let wait = timeout.unwrap_or(if here { ASK_HERE } else { ASK });
             tokio::spawn(async move { client.call_node(slot, Call::Status, wait).await.ok() })
         });
         let asked: Vec<_> = asked.collect();

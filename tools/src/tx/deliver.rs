@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 
 use super::order::{Order, Ticket};
 use super::saved::Writer;
-use super::settle::{Fate, settle};
+use super::settle::{Fate, settle_as};
 use super::sign::Signer;
 use crate::failure::{Exit, Failure, rejection_text};
 use crate::progress::Progress;
@@ -76,7 +76,8 @@ pub(super) struct Delivery {
 }
 
 /// A transaction with its name in messages.
-type Labelled = (String, SignedTransaction);
+/// The flag says whether it was signed just now.
+type Labelled = (String, SignedTransaction, bool);
 type Key = (Namespace, Vec<u8>);
 
 /// A delivery under way.
@@ -154,14 +155,14 @@ impl Run<'_> {
                 Ok(Parcel {
                     label,
                     content: Content::Signed(transaction),
-                }) => signed.push((label, transaction)),
+                }) => signed.push((label, transaction, false)),
                 Ok(Parcel {
                     label,
                     content: Content::Wish(operations),
                 }) => {
                     let transaction = self.delivery.signer.sign(operations, Vec::new())?;
                     made.push(transaction.clone());
-                    signed.push((label, transaction));
+                    signed.push((label, transaction, true));
                 }
             }
         }
@@ -170,12 +171,12 @@ impl Run<'_> {
         {
             writer.append(&made)?;
         }
-        for (label, transaction) in signed {
+        for (label, transaction, is_new) in signed {
             let operations = transaction.body().operations.iter();
             let keys = operations
                 .map(|operation| (operation.namespace().clone(), operation.key().to_vec()))
                 .collect();
-            self.order.push(keys, (label, transaction));
+            self.order.push(keys, (label, transaction, is_new));
         }
         broken.map_or(Ok(()), Err)
     }
@@ -183,13 +184,13 @@ impl Run<'_> {
     /// Sends what may be sent.
     fn let_go(&mut self) {
         while self.failure.is_none() && self.flights.len() < IN_FLIGHT {
-            let Some((ticket, (label, transaction))) = self.order.pop() else {
+            let Some((ticket, (label, transaction, is_new))) = self.order.pop() else {
                 return;
             };
             self.summary.submitted = self.summary.submitted.saturating_add(1);
             let (client, wait) = (self.delivery.client.clone(), self.delivery.wait);
             self.flights
-                .spawn(async move { (ticket, label, settle(&client, &transaction, wait).await) });
+                .spawn(async move { (ticket, label, settle_as(&client, &transaction, wait, is_new).await) });
         }
     }
 

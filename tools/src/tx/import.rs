@@ -70,7 +70,7 @@ impl Import {
             },
         )?;
         self.wait.check(&session)?;
-        let signer = Signer::new(&session, self.expires_in);
+        let mut signer = Signer::new(&session, self.expires_in);
         let count = self.check(&signer, output)?;
         let (save, kept) = self.keep(&session)?;
         let source = self.source(&session, kept)?;
@@ -80,6 +80,7 @@ impl Import {
             } else {
                 None
             };
+            signer.follow_chain_time(&session, output).await;
             let mut delivery = Delivery {
                 client: session.client.clone(),
                 wait: global.timeout.unwrap_or(BULK_TIMEOUT),

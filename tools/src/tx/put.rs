@@ -5,11 +5,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_crypto::id::TransactionId;
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
+use quipu_node::client_protocol::Rejection;
+use quipu_node::clock;
 
 use super::saved::Writer;
-use super::settle::{Fate, settle};
+use super::settle::{Fate, settle_as};
 use super::sign::Signer;
 use super::wait::{Wait, Waited};
 use super::{receipt_done, receipt_json, receipt_text, without_effect};
@@ -69,19 +72,13 @@ impl Put {
         let operations = self.operations()?;
         let session = Session::open(global, &self.identity)?;
         self.wait.check(&session)?;
-        let signer = Signer::new(&session, self.expires_in);
-        let transaction = signer.sign(operations, self.memo.as_bytes().to_vec())?;
-        if let Some(path) = &self.save {
-            Writer::create(path, session.genesis.network_id())?.append(std::slice::from_ref(&transaction))?;
-        }
-        let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
-        let (fate, waited) = session.run(async {
-            let fate = settle(&session.client, &transaction, wait).await?;
+        let (id, fate, waited) = session.run(async {
+            let (id, fate) = self.send(&session, global, output, operations).await?;
             let waited = match &fate {
                 Fate::Executed(receipt) => self.wait.block(&session, global, receipt.version.height).await?,
                 Fate::Rejected(_) | Fate::Never => Waited::NotAsked,
             };
-            Ok((fate, waited))
+            Ok((id, fate, waited))
         })?;
         match fate {
             Fate::Executed(receipt) => {
@@ -94,12 +91,42 @@ impl Put {
             Fate::Never => Err(Failure::new(
                 Exit::Rejected,
                 "expired",
-                format!(
-                    "transaction {} expired before it was executed, and never will be",
-                    transaction.id()
-                ),
+                format!("transaction {id} expired before it was executed, and never will be"),
             )),
         }
+    }
+
+    /// Signs, saves and sends the transaction. If a certified block is past its expiry, though the clock is not, it can
+    /// never be executed, and a second one is signed with an expiry that counts from the chain's time.
+    async fn send(
+        &self,
+        session: &Session,
+        global: &Global,
+        output: Output,
+        operations: Vec<Operation>,
+    ) -> Result<(TransactionId, Fate), Failure> {
+        let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        let send = async |signer: &Signer| {
+            let transaction = signer.sign(operations.clone(), self.memo.as_bytes().to_vec())?;
+            if let Some(path) = &self.save {
+                Writer::create(path, session.genesis.network_id())?.append(std::slice::from_ref(&transaction))?;
+            }
+            let fate = settle_as(&session.client, &transaction, wait, true).await?;
+            Ok::<_, Failure>((transaction, fate))
+        };
+        let mut signer = Signer::new(session, self.expires_in);
+        let (mut transaction, mut fate) = send(&signer).await?;
+        let expires_at = transaction.body().expires_at;
+        if matches!(fate, Fate::Rejected(Rejection::Expired { .. }))
+            && clock::wall() < expires_at
+            && signer.follow_chain_time(session, output).await >= Some(expires_at)
+        {
+            if let Some(path) = &self.save {
+                std::fs::remove_file(path).map_err(|error| Failure::file(path, "replace", &error))?;
+            }
+            (transaction, fate) = send(&signer).await?;
+        }
+        Ok((transaction.id(), fate))
     }
 
     fn operations(&self) -> Result<Vec<Operation>, Failure> {

@@ -32,6 +32,17 @@ pub(crate) enum Fate {
 /// # Errors
 /// Where the fate is not known by then, or nobody can be reached.
 pub(crate) async fn settle(client: &Client, transaction: &SignedTransaction, wait: Duration) -> Result<Fate, Failure> {
+    settle_as(client, transaction, wait, false).await
+}
+
+/// Like [`settle`]. A transaction that `is_new` was never sent before: if the first node refuses it as expired, no node
+/// has it, and there is nothing to look up.
+pub(crate) async fn settle_as(
+    client: &Client,
+    transaction: &SignedTransaction,
+    wait: Duration,
+    is_new: bool,
+) -> Result<Fate, Failure> {
     let begun = Instant::now();
     // Whether a node may have taken it at an earlier sending.
     let mut doubt = false;
@@ -47,7 +58,7 @@ pub(crate) async fn settle(client: &Client, transaction: &SignedTransaction, wai
                 doubt = true;
                 tokio::time::sleep(PAUSE).await;
             }
-            Ok(Answer::Rejected(rejection @ Rejection::Expired { .. })) => {
+            Ok(Answer::Rejected(rejection @ Rejection::Expired { .. })) if doubt || !is_new => {
                 return look(
                     client,
                     transaction,

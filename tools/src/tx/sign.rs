@@ -3,7 +3,7 @@
 //! Invariant: a nonce is drawn for each, so equal wishes are different transactions; the expiry is counted from the
 //! moment of signing.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::key::SecretKey;
@@ -11,7 +11,9 @@ use quipu_crypto::random;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 
+use crate::chain_time;
 use crate::failure::Failure;
+use crate::output::Output;
 use crate::session::Session;
 
 /// Signs for one sender in one network.
@@ -20,6 +22,8 @@ pub(crate) struct Signer {
     network: NetworkId,
     key: SecretKey,
     lifetime: Duration,
+    /// The chain's time, if it is ahead of this machine's clock. Lifetimes count from it then.
+    chain_time: TimeMs,
 }
 
 impl Signer {
@@ -33,25 +37,36 @@ impl Signer {
             network: session.genesis.network_id(),
             key: session.key.clone(),
             lifetime: lifetime.unwrap_or(Duration::from_millis(most / 2)),
+            chain_time: TimeMs::ZERO,
         }
+    }
+
+    /// Asks for the chain's time. If that is ahead of this machine's clock, warns, counts lifetimes from it from now on
+    /// and returns it.
+    pub(crate) async fn follow_chain_time(&mut self, session: &Session, output: Output) -> Option<TimeMs> {
+        self.chain_time = chain_time::if_ahead(session, output).await?;
+        Some(self.chain_time)
     }
 
     /// Signs with this key for this network.
     #[cfg(test)]
     pub(crate) const fn with(network: NetworkId, key: SecretKey, lifetime: Duration) -> Self {
-        Self { network, key, lifetime }
+        Self {
+            network,
+            key,
+            lifetime,
+            chain_time: TimeMs::ZERO,
+        }
     }
 
     /// The body that would be signed now.
     pub(crate) fn body(&self, operations: Vec<Operation>, memo: Vec<u8>) -> Result<TransactionBody, Failure> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let expires_at = now.saturating_add(self.lifetime).as_millis();
         Ok(TransactionBody {
             version: TRANSACTION_VERSION,
             network: self.network,
             sender: self.key.public(),
             nonce: random::bytes()?,
-            expires_at: TimeMs(u64::try_from(expires_at).unwrap_or(u64::MAX)),
+            expires_at: chain_time::expiry(Some(self.chain_time), self.lifetime),
             operations,
             memo,
         })

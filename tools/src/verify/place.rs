@@ -33,6 +33,7 @@ pub(super) enum Place {
 pub(super) struct Asker {
     pub(super) key: SecretKey,
     pub(super) wait: Duration,
+    pub(super) contacts: Vec<Contact>,
 }
 
 impl Place {
@@ -72,7 +73,7 @@ impl Place {
                 export::read(open_export(file)?, genesis, use_it)?.map_err(|finding| self.damaged(&finding))?
             }
             Self::Node(endpoint) => {
-                let mut remote = Remote::open(endpoint.clone(), &asker()?, level)?;
+                let mut remote = Remote::open(endpoint.clone(), genesis, &asker()?, level)?;
                 let made = use_it(&mut remote);
                 remote.close()?;
                 made

@@ -8,7 +8,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quipu_crypto::id::Height;
+use quipu_crypto::id::{Height, Slot};
+use quipu_ledger::block::Block;
 use quipu_ledger::snapshot::{HeaderLink, HeaderRun};
 use quipu_ledger::verify::{Finding, Level, Place, RawBlock, Source};
 use quipu_node::client::{Client, ClientSettings, Endpoint};
@@ -18,7 +19,7 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use super::place::Asker;
 use crate::failure::Failure;
-use crate::session::{runtime, unexpected};
+use crate::session::{known_network, runtime, unexpected};
 
 /// Blocks that are asked for at once.
 const AT_ONCE: u64 = 16;
@@ -45,10 +46,17 @@ struct Node {
 
 impl Remote {
     /// Begins to fetch what verification at `level` looks at.
-    pub(super) fn open(endpoint: Endpoint, asker: &Asker, level: Level) -> Result<Self, Failure> {
+    pub(super) fn open(endpoint: Endpoint, genesis: &Block, asker: &Asker, level: Level) -> Result<Self, Failure> {
         let runtime = runtime()?;
+        // A contact has no slot, and keeps the key that the user gave. A node of the genesis may have rotated its key.
+        let client = if endpoint.slot == Slot::ZERO {
+            Client::new(vec![endpoint.clone()], &asker.key, ClientSettings::default())?
+        } else {
+            let network = known_network(genesis.clone(), &asker.contacts).only(&endpoint.name);
+            Client::for_network(network, &asker.key, ClientSettings::default())?
+        };
         let node = Node {
-            client: Client::new(vec![endpoint.clone()], &asker.key, ClientSettings::default())?,
+            client,
             endpoint,
             wait: asker.wait,
         };

@@ -14,13 +14,16 @@ mod lie;
 mod organisations;
 #[path = "../run/mod.rs"]
 mod run;
+mod site;
 
 // Tests.
+mod addresses;
 mod backup;
 mod bench;
 mod ceremony;
 mod cli_reference;
 mod clients;
+mod clocks;
 #[cfg(target_arch = "x86_64")]
 mod cpu;
 mod explorer;
@@ -32,6 +35,8 @@ mod receipt;
 mod recovery;
 mod rejoin;
 mod requests;
+mod rotation;
+mod slow_links;
 mod usage;
 mod verifiers;
 mod verify;

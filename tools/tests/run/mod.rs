@@ -75,6 +75,7 @@ pub(crate) fn command(dir: &Path, words: &[impl AsRef<OsStr>]) -> Command {
     ] {
         command.env_remove(name);
     }
+    command.env("XDG_CACHE_HOME", dir.join(".cache"));
     command.args(words).current_dir(dir).stdin(Stdio::null());
     command
 }

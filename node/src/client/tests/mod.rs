@@ -320,7 +320,7 @@ async fn who_had_to_go_elsewhere_comes_back_to_the_leader() {
     let client = client(&[&leader, &other]);
     assert_eq!(client.submit(&transaction(), LONG).await.unwrap(), executed());
     let begun = Instant::now();
-    while client.0.preferred.load(Ordering::Relaxed) != 0 {
+    while client.router().preferred.load(Ordering::Relaxed) != 0 {
         assert!(begun.elapsed() < LONG, "it stays with who only passes on");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -393,7 +393,7 @@ async fn who_leads_far_away_gets_all_transactions_soon_though_another_is_connect
             })
         })
         .collect();
-    let prefers_leader = || leader.network.clients() > 0 && client.0.preferred.load(Ordering::Relaxed) == 1;
+    let prefers_leader = || leader.network.clients() > 0 && client.router().preferred.load(Ordering::Relaxed) == 1;
     let (begun, mut times) = (Instant::now(), 0);
     // What was under way elsewhere is answered meanwhile.
     while times < 10 {

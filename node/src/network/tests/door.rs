@@ -86,7 +86,9 @@ async fn another_protocol_or_another_key_ends_in_the_handshake() {
     let node = node();
     let identity = Identity::new(&key(MEMBER)).unwrap();
     for (expected, alpn) in [(5, b"quipu-client/9".as_slice()), (6, CLIENT_ALPN)] {
-        let tls = identity.client_tls(key(expected).public(), alpn).unwrap();
+        let tls = identity
+            .client_tls(key(expected).public(), alpn, Default::default())
+            .unwrap();
         let (endpoint, config) = Raw::parts(tls);
         let connecting = endpoint
             .connect_with(config, node.network.local_addr(), SERVER_NAME)
@@ -189,7 +191,7 @@ async fn no_early_data_for_a_client_that_tries() {
     let node = node();
     let mut tls = Identity::new(&key(MEMBER))
         .unwrap()
-        .client_tls(key(5).public(), CLIENT_ALPN)
+        .client_tls(key(5).public(), CLIENT_ALPN, Default::default())
         .unwrap();
     tls.resumption = Resumption::in_memory_sessions(16);
     tls.enable_early_data = true;
@@ -371,7 +373,7 @@ async fn a_flood_of_handshakes_passes() {
         .map(|_| {
             let tls = Identity::new(&key(STRANGER))
                 .unwrap()
-                .client_tls(key(5).public(), CLIENT_ALPN)
+                .client_tls(key(5).public(), CLIENT_ALPN, Default::default())
                 .unwrap();
             tokio::spawn(async move {
                 let (endpoint, config) = Raw::parts(tls);

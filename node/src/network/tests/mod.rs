@@ -214,7 +214,9 @@ impl Raw {
     /// Shows the key of `slot` to `node` and speaks `alpn`.
     pub(crate) async fn connect(node: &Node, slot: u32, alpn: &[u8]) -> Self {
         let identity = Identity::new(&key(slot)).unwrap();
-        let tls = identity.client_tls(key(node.slot.0).public(), alpn).unwrap();
+        let tls = identity
+            .client_tls(key(node.slot.0).public(), alpn, Default::default())
+            .unwrap();
         let (endpoint, config) = Self::parts(tls);
         let connecting = endpoint
             .connect_with(config, node.network.local_addr(), SERVER_NAME)

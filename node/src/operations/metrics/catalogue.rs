@@ -252,6 +252,11 @@ pub const CATALOGUE: &[Metric] = &[
         |reading| status(reading, |status| flag(status.clock.wrong)),
     ),
     gauge(
+        "quipu_chain_time_ahead_seconds",
+        "How far the time of the last executed block is ahead of the clock; 0 if it is not ahead.",
+        |reading| node(reading, |node| thousandths(node.chain_ahead_ms)),
+    ),
+    gauge(
         "quipu_accused_nodes",
         "Cases of node misbehaviour for which this node holds evidence that others can verify.",
         |reading| status(reading, |status| whole(status.accused.len())),

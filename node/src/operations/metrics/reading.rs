@@ -31,6 +31,8 @@ pub(super) struct Node {
     pub(super) status: NodeStatus,
     /// Time of the last executed block, ms.
     pub(super) executed_time: u64,
+    /// How far that is ahead of the clock, ms.
+    pub(super) chain_ahead_ms: u64,
     /// Executed with effect, and without.
     pub(super) results: (u64, u64),
     pub(super) leader_changes: u64,
@@ -59,6 +61,7 @@ impl Reading {
                 let others = members.nodes.iter().filter(|node| node.slot != status.slot);
                 Node {
                     executed_time: running.status.executed_time().get(),
+                    chain_ahead_ms: running.status.chain_ahead_ms(),
                     results: running.status.results(),
                     leader_changes: running.status.leader_changes(),
                     stages: running.stages.read().as_slice().to_vec(),

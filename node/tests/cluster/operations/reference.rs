@@ -7,8 +7,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quipu_node::config::ExtraSections;
-use quipu_node::init;
+use quipu_node::config::{ConfigFile, ExtraSections};
 use quipu_node::operations::metrics::CATALOGUE;
 
 fn root() -> PathBuf {
@@ -93,6 +92,15 @@ fn held<'a>(field: &syn::Field, path: &str, sections: &'a BTreeMap<String, syn::
     }
 }
 
+/// Whether the field must be given: neither it nor its section has a serde default.
+fn is_required(section: &syn::ItemStruct, field: &syn::Field) -> bool {
+    let is_default = |attribute: &syn::Attribute| match &attribute.meta {
+        syn::Meta::List(list) => list.path.is_ident("serde") && list.tokens.to_string().contains("default"),
+        _ => false,
+    };
+    !section.attrs.iter().chain(&field.attrs).any(is_default)
+}
+
 /// Describes a section, and those in it.
 fn describe(page: &mut String, section: &Section, defaults: &toml::Table, known: &BTreeMap<String, syn::ItemStruct>) {
     let Section { path, many, item } = section;
@@ -112,9 +120,11 @@ fn describe(page: &mut String, section: &Section, defaults: &toml::Table, known:
             inner.push((section, defaults.get(&name).and_then(toml::Value::as_table).cloned()));
             continue;
         }
-        let default = defaults
-            .get(&name)
-            .map_or_else(|| "none".to_owned(), |value| format!("`{value}`"));
+        let default = match defaults.get(&name) {
+            _ if is_required(item, field) => "required".to_owned(),
+            Some(value) => format!("`{value}`"),
+            None => "none".to_owned(),
+        };
         writeln!(page, "| `{name}` | {default} | {} |", text(&field.attrs)).unwrap();
     }
     for (section, defaults) in inner {
@@ -126,10 +136,12 @@ fn configuration() -> String {
     let mut known = BTreeMap::new();
     structs(&root().join("node/src"), &mut known);
     let file = known.remove("ConfigFile").unwrap();
-    let config = init::usual("0.0.0.0:7400".parse().unwrap());
+    // The defaults are what the parser makes of a file that has only the required fields.
+    let minimal = "listen = '[::]:1'\n[http]\nlisten = '127.0.0.1:1'";
+    let config: ConfigFile = toml::from_str(minimal).unwrap();
     let defaults: toml::Table = toml::from_str(&config.to_toml()).unwrap();
     let mut page = "# `node.toml`\n\nThe configuration file in a node's directory. `quipu-node init` writes it with \
-                    the defaults below.\n`quipu-node config check --dir DIR` validates it without starting the node. \
+                    the listen addresses and the defaults below.\n`quipu-node config check --dir DIR` validates it without starting the node. \
                     An omitted field takes its default, and an\nunknown field is an error. Changes take effect at the \
                     next start. This page is generated from the code.\n\n"
         .to_owned();

@@ -113,6 +113,8 @@ pub(crate) struct Cluster {
     pub(crate) diverged: Vec<(usize, Divergence)>,
     /// Who has refused a leader for the result that it named.
     pub(crate) distrusted: Vec<(usize, Slot)>,
+    /// How far each node's wall clock is ahead, ms.
+    pub(crate) clocks_ahead: BTreeMap<usize, i64>,
     /// Of every node.
     pub(crate) doors: Doors,
     entropy: Seeded,
@@ -157,6 +159,7 @@ impl Cluster {
             wrong: BTreeSet::new(),
             diverged: Vec::new(),
             distrusted: Vec::new(),
+            clocks_ahead: BTreeMap::new(),
             doors: Doors::Open,
             entropy: Seeded(7),
         };
@@ -403,8 +406,20 @@ impl Cluster {
         ticket
     }
 
+    /// The true time.
+    pub(crate) fn time(&self) -> TimeMs {
+        TimeMs(BEGIN_MS + self.now)
+    }
+
+    /// A client of `node` asks for a block of the present time, as it does for a fresh proof.
+    pub(crate) fn ask_for_block(&mut self, node: usize) {
+        self.handle(node, Event::Expire { time: self.time() });
+    }
+
     fn handle(&mut self, node: usize, event: Event) {
         let mut events = VecDeque::from([event]);
+        let ahead = self.clocks_ahead.get(&node).copied().unwrap_or(0);
+        let wall = TimeMs(self.time().get().saturating_add_signed(ahead));
         while let Some(event) = events.pop_front() {
             let Some(running) = self.members[node].running.as_mut() else {
                 return;
@@ -412,7 +427,7 @@ impl Cluster {
             let mut actions = Vec::new();
             let mut moment = Moment {
                 now: Tick(self.now),
-                wall: TimeMs(BEGIN_MS + self.now),
+                wall,
                 entropy: &mut self.entropy,
             };
             running.replica.handle(&mut moment, event, &mut actions);

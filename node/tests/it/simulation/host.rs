@@ -55,6 +55,11 @@ use crate::founding::{BEGIN_MS, Founding, slot_of};
 /// Of the administrator's key, as `founding` draws it.
 const ADMINISTRATOR: [u8; 32] = [201; 32];
 
+/// With [`Dose::clock_jumps`], a clock is wrong for the last `JUMP_MS` of every `JUMP_PERIOD_MS`.
+const JUMP_PERIOD_MS: u64 = 5_000;
+const JUMP_MS: u64 = 3_000;
+const DAY_MS: u64 = 86_400_000;
+
 /// How slow the threads of a node are, and how unsteady: drawn anew by each seed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Dose {
@@ -73,6 +78,8 @@ pub(crate) struct Dose {
     pub(crate) wall_ms: u64,
     /// How far that of one node is off until the network is healed, ms; it may be behind.
     pub(crate) wrong_ms: i64,
+    /// Whether, until the network is healed, one wall clock after the other is a day ahead for a few seconds.
+    pub(crate) clock_jumps: bool,
     /// How many blocks the inspection remembers.
     pub(crate) remembered: usize,
 }
@@ -543,6 +550,11 @@ fn wall(setup: &Setup, slot: Slot) -> TimeMs {
     let mut now = BEGIN_MS + clients.now;
     if !clients.healed && clients.slots.len() > 2 && clients.slots.first() == Some(&slot) {
         now = now.saturating_add_signed(setup.dose.wrong_ms);
+    }
+    let (turn, elapsed) = (clients.now / JUMP_PERIOD_MS, clients.now % JUMP_PERIOD_MS);
+    let has_turn = clients.slots[turn as usize % clients.slots.len()] == slot;
+    if setup.dose.clock_jumps && !clients.healed && has_turn && elapsed >= JUMP_PERIOD_MS - JUMP_MS {
+        now += DAY_MS;
     }
     let off = u64::from(slot.get()) * 7_919 % (setup.dose.wall_ms + 1);
     TimeMs(if slot.get().is_multiple_of(2) {

@@ -44,12 +44,12 @@ fn options(settings: &Settings, seed: u64, ms: u64) -> Options {
     }
 }
 
-fn dose(random: &mut Random) -> Dose {
+fn dose(random: &mut Random, seed: u64) -> Dose {
     let mut sometimes = |permille: u64, low: u64, high: u64| {
         let value = random.between(low, high);
         if random.chance(permille) { value } else { 0 }
     };
-    Dose {
+    let mut dose = Dose {
         inspect_ms: sometimes(600, 1, 30),
         admit_ms: sometimes(600, 1, 60),
         execute_ms: sometimes(600, 1, 60),
@@ -66,7 +66,11 @@ fn dose(random: &mut Random) -> Dose {
             0 => REMEMBERED_BLOCKS,
             few => usize::try_from(few).unwrap(),
         },
-    }
+        clock_jumps: false,
+    };
+    // Only one clock is wrong at a time.
+    dose.clock_jumps = dose.wrong_ms == 0 && seed.is_multiple_of(3);
+    dose
 }
 
 /// Runs the network of `seed` for `ms` in all: mostly three nodes, sometimes five or one; `chosen` changes what
@@ -91,7 +95,7 @@ pub(crate) fn simulate_for(seed: u64, ms: u64, chosen: impl FnOnce(Options) -> O
     let setup = Setup {
         founding,
         settings,
-        dose: dose(&mut random),
+        dose: dose(&mut random, seed),
         clients: Rc::clone(&clients),
     };
     clients.borrow_mut().forgetful = setup.dose.remembered < REMEMBERED_BLOCKS;

@@ -1,0 +1,64 @@
+//! Finds two nodes with one address in a change of membership.
+//!
+//! This is no rule of the chain, because existing chains may contain such a pair. The command line and the leader
+//! refuse a change that would add one.
+
+use std::net::SocketAddr;
+
+use quipu_ledger::membership::{Membership, Node};
+
+/// A change would give two nodes the same address, and only one of them could be reached there.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("node '{node}' would have the address {address}, which node '{other}' has too; give each node its own")]
+pub struct SharedAddress {
+    node: String,
+    other: String,
+    address: String,
+}
+
+/// Checks that no node that is new in `after`, or has a new address there, shares that with another node.
+///
+/// # Errors
+/// The first such node.
+pub fn check_distinct(before: &Membership, after: &Membership) -> Result<(), SharedAddress> {
+    let has_moved = |node: &&Node| before.node(node.slot).is_none_or(|old| old.address != node.address);
+    for node in after.nodes.iter().filter(has_moved) {
+        let shares = |other: &&Node| other.slot != node.slot && canonical(&other.address) == canonical(&node.address);
+        if let Some(other) = after.nodes.iter().find(shares) {
+            return Err(SharedAddress {
+                node: node.name.clone(),
+                other: other.name.clone(),
+                address: node.address.clone(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// One spelling for each address. Names are not resolved: they may mean something else on another machine.
+fn canonical(address: &str) -> String {
+    let address = address.to_ascii_lowercase();
+    match (address.parse::<SocketAddr>(), address.strip_prefix("localhost:")) {
+        (Ok(literal), _) => SocketAddr::new(literal.ip().to_canonical(), literal.port()).to_string(),
+        (_, Some(port)) => format!("127.0.0.1:{port}"),
+        _ => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::canonical;
+
+    #[test]
+    fn spellings_of_one_address_are_equal() {
+        for (one, other) in [
+            ("[2001:db8::1]:7400", "[2001:DB8:0:0::1]:7400"),
+            ("[::ffff:10.0.0.1]:7400", "10.0.0.1:7400"),
+            ("localhost:7400", "127.0.0.1:7400"),
+            ("Node.example.org:7400", "node.example.org:7400"),
+        ] {
+            assert_eq!(canonical(one), canonical(other));
+        }
+        assert_ne!(canonical("10.0.0.1:7400"), canonical("10.0.0.1:7401"));
+    }
+}

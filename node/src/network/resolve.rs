@@ -1,0 +1,135 @@
+//! DNS look-ups for nodes and clients, with the last good answer for each name.
+//!
+//! A look-up runs on a thread of its own, at most one for each name, and goes on when its caller gives up. A slow or
+//! dead resolver therefore delays only the first connection to a name. The answers are shared by the whole process,
+//! because many of its clients are short-lived.
+
+use std::collections::HashMap;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::sync::{LazyLock, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+/// How long a look-up may take before the last good answer is used instead.
+const FRESH_ANSWER_WAIT: Duration = Duration::from_millis(100);
+/// How long glibc can take for a name by default: two tries of 5 s at each of three servers.
+const LONGEST_LOOKUP: Duration = Duration::from_secs(31);
+/// Most addresses that are kept of one name.
+const MAX_ADDRESSES: usize = 16;
+/// Most names that are remembered. A network has far fewer; beyond this, all are forgotten.
+const MAX_NAMES: usize = 4_096;
+
+/// By `host:port`.
+static NAMES: LazyLock<Mutex<HashMap<String, watch::Sender<Name>>>> = LazyLock::new(Mutex::default);
+
+/// What is known of a name.
+#[derive(Clone, Debug, Default)]
+struct Name {
+    /// The last good answer.
+    addresses: Vec<SocketAddr>,
+    /// Why the last look-up failed.
+    error: Option<String>,
+    /// When the look-up that is running began.
+    asked_at: Option<Instant>,
+}
+
+/// Why a name has no address.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum DnsError {
+    #[error("the DNS look-up of {name} failed: {reason}")]
+    Failed { name: String, reason: String },
+    #[error("the DNS look-up of {name} has not answered yet; check this machine's resolvers")]
+    Slow { name: String },
+}
+
+/// The addresses of all these `host:port` names, in order. Waits at most `patience` for names that were never
+/// resolved, and only while no other has an address.
+pub(crate) async fn resolve(names: &[String], patience: Duration) -> Result<Vec<SocketAddr>, DnsError> {
+    let literal = |name: &String| name.parse::<SocketAddr>().ok();
+    let known: Vec<watch::Receiver<Name>> = names.iter().map(|name| refresh(name, literal(name))).collect();
+    let has_address = known.iter().any(|name| !name.borrow().addresses.is_empty());
+    let wait = if has_address { FRESH_ANSWER_WAIT } else { patience };
+    let begun = Instant::now();
+    let (mut addresses, mut error) = (Vec::new(), None);
+    for (name, mut known) in names.iter().zip(known) {
+        // With an address at hand, a look-up that is already late is not waited for again.
+        let since = known.borrow().asked_at.filter(|_| has_address).unwrap_or(begun);
+        let until = since.checked_add(wait).unwrap_or(since);
+        drop(timeout_at(until, known.wait_for(|known| known.asked_at.is_none())).await);
+        let known = known.borrow();
+        addresses.extend(known.addresses.iter().copied());
+        error = error.or_else(|| known.error_for(name));
+    }
+    match error {
+        Some(error) if addresses.is_empty() => Err(error),
+        _ => Ok(addresses),
+    }
+}
+
+/// Like [`resolve`], but waits as long as a look-up can take, unless each name has failed before.
+pub(crate) async fn first_answer(names: &[String]) -> Result<Vec<SocketAddr>, DnsError> {
+    let has_failed = |name: &String| matches!(pending_error(name), Some(DnsError::Failed { .. }));
+    let patience = if names.iter().all(has_failed) {
+        FRESH_ANSWER_WAIT
+    } else {
+        LONGEST_LOOKUP
+    };
+    resolve(names, patience).await
+}
+
+/// Why `name` has no address so far, if it was looked up and has none.
+pub(crate) fn pending_error(name: &str) -> Option<DnsError> {
+    let names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    names.get(name)?.borrow().error_for(name)
+}
+
+impl Name {
+    fn error_for(&self, name: &str) -> Option<DnsError> {
+        let name = name.rsplit_once(':').map_or(name, |(host, _)| host).to_owned();
+        self.addresses.is_empty().then(|| match self.error.clone() {
+            Some(reason) => DnsError::Failed { name, reason },
+            None => DnsError::Slow { name },
+        })
+    }
+
+    fn answered(&mut self, answer: std::io::Result<Vec<SocketAddr>>) {
+        self.asked_at = None;
+        match answer {
+            Ok(addresses) if addresses.is_empty() => self.error = Some("it has no address".to_owned()),
+            Ok(addresses) => (self.addresses, self.error) = (addresses, None),
+            Err(error) => self.error = Some(error.to_string()),
+        }
+    }
+}
+
+/// Starts a look-up of `name`, unless it is a `literal` address or one is running.
+fn refresh(name: &str, literal: Option<SocketAddr>) -> watch::Receiver<Name> {
+    if let Some(address) = literal {
+        let addresses = vec![address];
+        return watch::channel(Name {
+            addresses,
+            ..Name::default()
+        })
+        .1;
+    }
+    let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    if names.len() >= MAX_NAMES {
+        names.clear();
+    }
+    let known = names.entry(name.to_owned()).or_default();
+    if known.borrow().asked_at.is_none() {
+        known.send_modify(|known| known.asked_at = Some(Instant::now()));
+        let (name, result) = (name.to_owned(), known.clone());
+        // Not a blocking task of the runtime: shutting the runtime down would wait for the resolver.
+        let spawned = std::thread::Builder::new().name("dns".to_owned()).spawn(move || {
+            let answer = name.to_socket_addrs().map(|found| found.take(MAX_ADDRESSES).collect());
+            result.send_modify(|known| known.answered(answer));
+        });
+        if let Err(error) = spawned {
+            known.send_modify(|known| known.answered(Err(error)));
+        }
+    }
+    known.subscribe()
+}

@@ -1,0 +1,55 @@
+//! A real node with a wrong wall clock. The rules between several nodes are tested in `node/tests/it/clocks.rs`.
+
+use std::fs;
+
+use crate::site::{Site, http_get, replace_file, surroundings};
+
+/// One node whose clock is a day ahead from its start, and the address of its operations listener. Commands that are
+/// run from now on have the right time.
+fn booted_a_day_ahead() -> (Site, String) {
+    let mut site = Site::of(&["a"]);
+    let operations = site.with_operations("a");
+    site.variables = surroundings(site.dir());
+    replace_file(&site.path("clock"), "86400");
+    site.start("a");
+    site.variables.clear();
+    site.leader();
+    (site, operations)
+}
+
+#[test]
+fn one_bad_boot_leaves_the_time_of_the_chain_right() {
+    let (mut site, operations) = booted_a_day_ahead();
+    assert_eq!(site.quipu("tx put key value").expect(6).error().0, "expired");
+    site.kill("a");
+    site.start("a");
+    site.put("key");
+    let ready = http_get(&operations, "/readyz");
+    assert!(ready.ends_with(r#"{"ready":true}"#), "{ready}");
+}
+
+#[test]
+fn a_chain_that_is_ahead_is_reported_and_takes_writes() {
+    let (mut site, operations) = booted_a_day_ahead();
+    // A client with the same wrong clock confirms it.
+    site.variables = surroundings(site.dir());
+    site.put("poison");
+    site.variables.clear();
+    site.kill("a");
+    site.start("a");
+
+    site.quipu("tx put key value --save put.tx").expect(0);
+    assert_eq!(site.quipu("tx show put.tx").expect(0).json()["status"], "applied");
+    fs::write(site.path("rows.csv"), "key,value\na,1\nb,2\n").unwrap();
+    site.quipu("tx import rows.csv --key key --value value").expect(0);
+    site.quipu("key generate new.key").expect(0);
+    site.quipu("member add new new.key").expect(0);
+
+    let ready = http_get(&operations, "/readyz");
+    assert!(ready.starts_with("HTTP/1.1 200"), "{ready}");
+    assert!(ready.contains("the chain's time is 86"), "{ready}");
+    assert!(http_get(&operations, "/metrics").contains("\nquipu_chain_time_ahead_seconds 86"));
+    let doctor = site.quipu("doctor a").expect(1).json();
+    let mut checks = doctor["checks"].as_array().unwrap().iter();
+    assert!(checks.any(|check| check["check"] == "chain time" && check["verdict"] == "wrong"));
+}

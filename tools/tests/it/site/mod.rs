@@ -1,0 +1,219 @@
+//! A network whose nodes have chosen addresses and environments, founded with the commands of the manual.
+
+pub(crate) mod link;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::run::daemon::{daemon, free_address};
+use crate::run::{Said, command, node_program, quipu, said, text};
+
+/// Environment variables of a process.
+pub(crate) type Variables = Vec<(&'static str, String)>;
+
+/// The folder of a network, and its running nodes, which are killed at the end.
+pub(crate) struct Site {
+    home: tempfile::TempDir,
+    names: Vec<String>,
+    running: BTreeMap<String, Child>,
+    /// For nodes and commands that are started from now on.
+    pub(crate) variables: Variables,
+}
+
+/// A UDP port that is free on 127.0.0.1.
+pub(crate) fn free_port() -> u16 {
+    free_address().rsplit_once(':').unwrap().1.parse().unwrap()
+}
+
+/// Polls until `done`.
+#[track_caller]
+pub(crate) fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !done() {
+        assert!(
+            begun.elapsed() < Duration::from_secs(120),
+            "waited in vain until {what}"
+        );
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+impl Site {
+    pub(crate) fn new() -> Self {
+        Self {
+            home: tempfile::tempdir().unwrap(),
+            names: Vec::new(),
+            running: BTreeMap::new(),
+            variables: Vec::new(),
+        }
+    }
+
+    /// A founded network of these nodes on 127.0.0.1. None runs yet.
+    pub(crate) fn of(names: &[&str]) -> Self {
+        let mut site = Self::new();
+        names.iter().for_each(|name| site.init(name, &free_address(), &[]));
+        site.found();
+        site
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        self.home.path()
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir().join(name)
+    }
+
+    /// Makes a node's directory, without an operations listener.
+    pub(crate) fn init(&mut self, name: &str, address: &str, options: &[&str]) {
+        let init = ["init", "--dir", name, "--name", name, "--address", address];
+        daemon(self.dir(), &[&init, options, &["--operations", "127.0.0.1:0"]].concat()).expect(0);
+        self.names.push(name.to_owned());
+    }
+
+    /// Founds a network of the nodes that were made so far.
+    pub(crate) fn found(&self) {
+        let nodes = self.names.iter().map(|name| format!(" --node {name}/node.pub.toml"));
+        let organisation = "genesis organisation one --administrator administrator.key \
+                            --member client=client.key:writer --out one.toml";
+        for line in [
+            "key generate administrator.key",
+            "key generate client.key",
+            &format!("{organisation}{}", nodes.collect::<String>()),
+            "genesis new --name site --namespace default=role:writer one.toml --out genesis.toml",
+            "genesis sign genesis.toml --key administrator.key",
+        ] {
+            quipu(self.dir(), &line.split_whitespace().collect::<Vec<_>>()).expect(0);
+        }
+    }
+
+    /// Rewrites a node's configuration.
+    pub(crate) fn configure(&self, name: &str, edit: impl FnOnce(String) -> String) {
+        let file = self.path(name).join("node.toml");
+        fs::write(&file, edit(fs::read_to_string(&file).unwrap())).unwrap();
+    }
+
+    /// Gives a node an operations listener, and returns its address.
+    pub(crate) fn with_operations(&self, name: &str) -> String {
+        let address = std::iter::repeat_with(free_address).find(|address| TcpListener::bind(address).is_ok());
+        let address = address.unwrap();
+        self.configure(name, |config| config.replace("127.0.0.1:0", &address));
+        address
+    }
+
+    pub(crate) fn start(&mut self, name: &str) {
+        fs::copy(self.path("genesis.toml"), self.path(name).join("genesis.toml")).unwrap();
+        let log = self.path(name).join("node.log");
+        let mut node = Command::new(node_program());
+        node.args(["run", "--dir", name])
+            .current_dir(self.dir())
+            .envs(self.variables.clone())
+            .stdin(Stdio::null())
+            .stderr(File::options().create(true).append(true).open(log).unwrap());
+        assert!(self.running.insert(name.to_owned(), node.spawn().unwrap()).is_none());
+    }
+
+    pub(crate) fn start_all(&mut self) {
+        self.names.clone().iter().for_each(|name| self.start(name));
+    }
+
+    pub(crate) fn kill(&mut self, name: &str) {
+        let mut node = self.running.remove(name).unwrap();
+        node.kill().unwrap();
+        node.wait().unwrap();
+    }
+
+    pub(crate) fn kill_all(&mut self) {
+        let names: Vec<String> = self.running.keys().cloned().collect();
+        names.iter().for_each(|name| self.kill(name));
+    }
+
+    pub(crate) fn log(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name).join("node.log")).unwrap()
+    }
+
+    /// A node's key, from its public file.
+    pub(crate) fn key(&self, name: &str) -> String {
+        let public = fs::read_to_string(self.path(name).join("node.pub.toml")).unwrap();
+        let line = public.lines().find(|line| line.starts_with("key ")).unwrap();
+        line.split('"').nth(1).unwrap().to_owned()
+    }
+
+    /// Runs `quipu` for this network, in JSON. `line` is split at spaces.
+    pub(crate) fn quipu(&self, line: &str) -> Said {
+        let mut command = command(self.dir(), &line.split(' ').collect::<Vec<_>>());
+        command.env("QUIPU_NETWORK", self.dir()).env("QUIPU_OUTPUT", "json");
+        said(command.envs(self.variables.clone()))
+    }
+
+    /// Writes a key, and expects that to be applied.
+    #[track_caller]
+    pub(crate) fn put(&self, key: &str) {
+        let said = self.quipu(&format!("tx put {key} value --timeout 60s"));
+        assert_eq!(said.expect(0).json()["status"], "applied");
+    }
+
+    /// What `quipu network status` says of each node.
+    pub(crate) fn status(&self) -> Vec<Value> {
+        let status = self.quipu("network status").json();
+        status["nodes"].as_array().unwrap().clone()
+    }
+
+    pub(crate) fn leader(&self) -> String {
+        let mut leader = None;
+        wait_until("a node leads", || {
+            leader = self.status().into_iter().find(|node| node["role"] == "leader");
+            leader.is_some()
+        });
+        text(&leader.unwrap()["name"])
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        self.kill_all();
+    }
+}
+
+/// The whole response to a GET request, with its status line.
+pub(crate) fn http_get(address: &str, path: &str) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
+    write!(
+        stream,
+        "GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n"
+    )
+    .unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+/// Compiles `surroundings.c` into `dir`, and returns the variables with which a process takes its wall clock offset
+/// and its DNS answers from the files `clock` and `hosts` there.
+pub(crate) fn surroundings(dir: &Path) -> Variables {
+    let library = dir.join("surroundings.so");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/site/surroundings.c");
+    let mut compile = Command::new("cc");
+    compile.args(["-shared", "-fPIC", "-Wall", "-Wextra", "-Werror", "-o"]);
+    said(compile.arg(&library).arg(source).arg("-ldl")).expect(0);
+    let path = |name: &str| dir.join(name).display().to_string();
+    vec![
+        ("LD_PRELOAD", path("surroundings.so")),
+        ("TEST_CLOCK_FILE", path("clock")),
+        ("TEST_HOSTS_FILE", path("hosts")),
+    ]
+}
+
+/// Replaces a file that running processes read.
+pub(crate) fn replace_file(file: &Path, content: &str) {
+    let draft = file.with_extension("draft");
+    fs::write(&draft, content).unwrap();
+    fs::rename(draft, file).unwrap();
+}

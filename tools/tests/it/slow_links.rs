@@ -1,0 +1,134 @@
+//! Clients and nodes on slow links, and the benchmark behind the wide-area figures in `docs/deployment.md`.
+
+use std::fmt::Write as _;
+use std::time::{Duration, Instant};
+
+use crate::run::daemon::free_address;
+use crate::site::link::{Links, Quality};
+use crate::site::{Site, wait_until};
+
+/// Makes a node that everybody reaches over a link of this quality. Returns the address that bypasses the link.
+fn init_behind(site: &mut Site, links: &Links, name: &str, quality: Quality) -> String {
+    let direct = free_address();
+    site.init(name, &links.to(&direct, quality), &["--listen", &direct]);
+    direct
+}
+
+/// Imports that many values of 2 kB that do not compress, at `contact`.
+fn fill(site: &Site, contact: &str, count: usize) {
+    let mut rows = "key,value\n".to_owned();
+    for number in 0..count {
+        let value: Vec<u8> = rand::random_iter().take(1_000).collect();
+        writeln!(rows, "k{number:06},{}", hex::encode(value)).unwrap();
+    }
+    std::fs::write(site.path("rows.csv"), rows).unwrap();
+    let import = format!("tx import rows.csv --key key --value value --timeout 600s --contact {contact}");
+    site.quipu(&import).expect(0);
+}
+
+#[test]
+fn an_answer_that_takes_seconds_to_arrive_is_waited_for() {
+    let (mut site, links) = (Site::new(), Links::new());
+    let quality = Quality {
+        round_trip: Duration::from_millis(50),
+        loss: 0.0,
+        bits_per_second: 5_000_000,
+    };
+    let direct = init_behind(&mut site, &links, "a", quality);
+    site.found();
+    site.start_all();
+    fill(&site, &format!("{}@{direct}", site.key("a")), 1_000);
+    let scan = site.quipu("scan --limit 1000 --timeout 120s").expect(0).json();
+    assert_eq!(scan["entries"].as_array().unwrap().len(), 1_000);
+}
+
+#[test]
+fn a_network_with_round_trips_above_the_default_election_timeout_works_with_longer_timeouts() {
+    let (mut site, links) = (Site::new(), Links::new());
+    let quality = Quality {
+        round_trip: Duration::from_millis(650),
+        loss: 0.0,
+        bits_per_second: 10_000_000,
+    };
+    for name in ["a", "b"] {
+        init_behind(&mut site, &links, name, quality);
+        site.configure(name, |config| {
+            config + "\n[timing]\nelection_ms = 2000\nheartbeat_ms = 200\n"
+        });
+    }
+    site.found();
+    site.start_all();
+    site.put("key");
+}
+
+#[test]
+#[ignore = "a benchmark: it prints figures and takes minutes"]
+fn measure_a_wide_area_network() {
+    let quality = Quality {
+        round_trip: Duration::from_millis(150),
+        loss: 0.01,
+        bits_per_second: 100_000_000,
+    };
+    for _ in 0..quipu_testkit::number("QUIPU_ROUNDS", 2) {
+        for (election_ms, heartbeat_ms) in [(300, 50), (1_000, 100)] {
+            let timing = format!("\n[timing]\nelection_ms = {election_ms}\nheartbeat_ms = {heartbeat_ms}\n");
+            println!("election_ms {election_ms}: {}", measure(quality, &timing));
+        }
+    }
+}
+
+/// Commits, fail-overs and a join in a new network. The client is next to the nodes; only their links are slow.
+fn measure(quality: Quality, timing: &str) -> String {
+    let (mut site, links) = (Site::new(), Links::new());
+    let mut contacts = Vec::new();
+    for name in ["a", "b", "c", "d"] {
+        if name == "d" {
+            site.found();
+            site.start_all();
+        }
+        let direct = init_behind(&mut site, &links, name, quality);
+        site.configure(name, |config| {
+            config.replace("snapshot_blocks = 10000", "snapshot_blocks = 20") + timing
+        });
+        contacts.push(format!("{}@{direct}", site.key(name)));
+    }
+    site.variables.push(("QUIPU_CONTACTS", contacts[..3].join(",")));
+    site.put("first");
+    let term = |site: &Site| -> u64 {
+        let terms = site
+            .status()
+            .into_iter()
+            .filter_map(|node| node["term"].as_str()?.parse().ok());
+        terms.max().unwrap()
+    };
+    let before = term(&site);
+    let commits = site.quipu("bench --clients 1 --transactions 100").expect(0).out;
+    let load = site.quipu("bench --clients 200 --seconds 10").expect(0).out;
+    fill(&site, &contacts[0], 2_000);
+    let elections = term(&site) - before;
+
+    let mut failovers = Vec::new();
+    for _ in 0..5 {
+        let leader = site.leader();
+        site.kill(&leader);
+        let killed = Instant::now();
+        site.put("failover");
+        failovers.push(killed.elapsed());
+        site.start(&leader);
+        wait_until("the node is back", || {
+            let status = site.status();
+            status.iter().filter(|node| node["role"] == "follower").count() == 2
+        });
+    }
+
+    site.quipu("node add d/node.pub.toml --timeout 120s").expect(0);
+    let started = Instant::now();
+    site.start("d");
+    while !site.log("d").contains("the node starts") {
+        assert!(started.elapsed() < Duration::from_secs(900), "{}", site.log("d"));
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    let join = started.elapsed();
+    assert!(site.log("d").contains("the snapshot is whole"), "{}", site.log("d"));
+    format!("{elections} elections under load, fail-overs {failovers:.2?}, join {join:.1?}\n{commits}{load}")
+}
