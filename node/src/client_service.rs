@@ -297,7 +297,7 @@ impl ClientService {
     }
 
     /// Waits until this node has executed everything that was committed when the call came in.
-    async fn confirm(&self, consistency: Consistency) -> Result<(), Unavailable> {
+    pub(crate) async fn confirm(&self, consistency: Consistency) -> Result<(), Unavailable> {
         if consistency == Consistency::Local {
             return Ok(());
         }

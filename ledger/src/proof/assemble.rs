@@ -4,7 +4,7 @@
 //! height that the newest certified header names, for only their root is signed. Leaves judging to whoever gets it.
 
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::Height;
+use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::merkle::{self, InclusionProof, Tree};
 
 use super::past::{Found, Past, first_above};
@@ -54,15 +54,19 @@ impl Store {
         if view.journal_size()? == 0 {
             return Ok(AssembledProof::NoJournal);
         }
-        let needed = at.map_or_else(|| self.last_change(executed), Ok)?;
         let certified = self.certified_to(executed)?.unwrap_or_default();
-        let header = self
-            .header(certified)?
-            .filter(|header| header.same_state_to() >= needed);
+        let header = self.header(certified)?;
         let named = header.filter(|header| header.executed.height > Height::ZERO && Some(certified) >= since);
         let Some(header) = named else {
             return Ok(AssembledProof::NotCertified);
         };
+        let is_covered = match at {
+            Some(at) => at <= header.same_state_to(),
+            None => !self.has_transactions_above(header.same_state_to(), executed)?,
+        };
+        if !is_covered {
+            return Ok(AssembledProof::NotCertified);
+        }
         let named = header.executed.height;
         let height = at.unwrap_or_else(|| header.same_state_to());
         let certification = self.certification(certified, certified, since)?;
@@ -83,6 +87,28 @@ impl Store {
             shown,
             certification,
         ))))
+    }
+
+    /// The time of the newest certified block that is executed here, which is the block that a new proof would use.
+    ///
+    /// # Errors
+    /// If the certificate or the header is damaged.
+    pub fn certified_time(&self) -> Result<Option<TimeMs>, StoreError> {
+        let Some(certified) = self.certified_to(self.view()?.height())? else {
+            return Ok(None);
+        };
+        Ok(self.header(certified)?.map(|header| header.time))
+    }
+
+    /// Whether a block above `height`, up to `last`, has transactions. The search stops at `height`, because readers
+    /// that ask for fresh proofs can leave a long run of empty blocks below it.
+    fn has_transactions_above(&self, height: Height, last: Height) -> Result<bool, StoreError> {
+        for above in (height.next().get()..=last.get()).rev().map(Height) {
+            if self.header(above)?.is_none_or(|header| header.has_transactions()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
@@ -199,7 +225,8 @@ impl Proving<'_> {
                 break;
             }
             let Some(found) = self.past.find(key.as_bytes(), true)? else {
-                return Ok(None);
+                // A short page is still a valid proof, and the next page gets a new budget of steps.
+                return Ok((shown.len() > 1).then_some(shown));
             };
             let one = self.show(&found, &begin)?;
             bytes = bytes.saturating_add(codec::encode(&one).len());

@@ -3,6 +3,8 @@
 //! Invariant: a [`ReadView`] shows one executed height, whatever is executed meanwhile. Values of the past are read
 //! from the blocks that wrote them. Leaves freshness (has this node executed enough?) to the caller.
 
+mod history_scan;
+
 use quipu_crypto::id::{Height, TransactionId};
 use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 

@@ -31,6 +31,7 @@ mod execute;
 mod export;
 mod forgery;
 mod forks;
+mod history_scan;
 mod interleavings;
 mod levels;
 mod parallel;

@@ -12,9 +12,8 @@ use super::{ClientService, page_entries};
 use crate::client_protocol::{Answer, Unavailable};
 
 const TOO_MANY_CHANGES: &str = "who takes part has changed too often for one proof; name a later block to trust";
-pub(super) const NO_JOURNAL: &str = "this network keeps no state journal: its genesis has `state_proofs` switched off";
-pub(super) const TOO_LONG_AGO: &str =
-    "the state beside the key has changed too often since that block; ask for a later one";
+const NO_JOURNAL: &str = "this network keeps no state journal: its genesis has `state_proofs` switched off";
+const TOO_LONG_AGO: &str = "the state beside the key has changed too often since that block; ask for a later one";
 
 impl ClientService {
     pub(super) fn prove(&self, id: TransactionId, reach: Reach) -> Result<Answer, StoreError> {
@@ -54,6 +53,6 @@ impl ClientService {
     }
 }
 
-pub(super) fn invalid(why: &str) -> Answer {
+fn invalid(why: &str) -> Answer {
     Answer::Unavailable(Unavailable::Invalid(why.to_owned()))
 }
