@@ -6,6 +6,7 @@
 mod attempts;
 mod link;
 mod node;
+mod paging;
 mod throttle;
 
 #[cfg(test)]
@@ -26,6 +27,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use self::attempts::{Attempts, Next};
 use self::node::{Dialler, Encoded, Failure, Node};
+pub use self::paging::{Listing, ReadError, ReadOptions};
 use crate::client_protocol::{Answer, Call, CloseCode, Rejection};
 use crate::network::dial::jittered;
 use crate::network::identity::Identity;

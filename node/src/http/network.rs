@@ -40,6 +40,8 @@ pub(super) struct NetworkView {
     engine: &'static str,
     /// The block with this membership.
     membership: Number,
+    /// The longest allowed time between submitting a transaction and its expiry, in milliseconds.
+    max_lifetime_ms: Number,
     organisations: Vec<OrganisationView>,
     nodes: Vec<NodeView>,
     members: Vec<MemberView>,
@@ -195,6 +197,7 @@ pub(super) async fn network(State(api): State<Api>, room: Room, asked: Asked) ->
         name: api.about.name.clone(),
         engine: "raft",
         membership: block.header().height.into(),
+        max_lifetime_ms: members.parameters.max_lifetime_ms.into(),
         organisations: members.organisations.iter().map(OrganisationView::from).collect(),
         nodes: members.nodes.iter().map(node).collect(),
         members: members.members.iter().map(MemberView::from).collect(),
