@@ -16,6 +16,7 @@ use super::forms::{Digest, Number};
 use super::hashes;
 use super::problem::{NOT_FOUND, Problem};
 use super::visitors::Room;
+use crate::client_protocol::Consistency;
 
 /// Most bytes of blocks that one page of them looks through.
 const PAGE_BYTES: usize = 8 * 1024 * 1024;
@@ -65,7 +66,12 @@ pub(super) struct BlockView {
 pub(super) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
     let (before, limit) = (asked.parameter::<Height>("before")?, asked.limit()?);
     asked.end()?;
-    let newest = api.executed();
+    let mut newest = api.executed();
+    if before > Some(newest.next()) {
+        // The previous page may come from a node that is ahead. Catch up first, or the blocks between would be skipped.
+        api.service.confirm(Consistency::Linearizable).await?;
+        newest = api.service.look(|| Ok(api.service.store.view()?.height()))?;
+    }
     let first = match before {
         Some(before) => before.previous().map(|below| below.min(newest)),
         None => Some(newest),

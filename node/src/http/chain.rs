@@ -19,6 +19,7 @@ use utoipa::ToSchema;
 
 use super::forms::{Digest, Number, Place, Text};
 use super::problem::Problem;
+use crate::client_protocol::Unavailable;
 use crate::client_service::ClientService;
 
 /// Blocks that are remembered: those that everybody asks for now.
@@ -29,6 +30,8 @@ pub(super) struct Chain {
     service: Arc<ClientService>,
     /// The one that was asked for last comes first.
     recent: Mutex<VecDeque<Arc<Seen>>>,
+    /// The newest certified block that was looked up, and the height up to which its header commits to results.
+    certified: Mutex<(Height, Height)>,
 }
 
 /// An executed block.
@@ -38,7 +41,14 @@ pub(super) struct Seen {
     /// Over its transactions.
     tree: OnceLock<merkle::Tree>,
     /// What subscribers are told of each transaction, as far as somebody wants to know.
-    told: Vec<OnceLock<Box<[u8]>>>,
+    told: Vec<EventJson>,
+}
+
+/// The JSON of a transaction event, for each value of its `certified` field.
+#[derive(Default)]
+struct EventJson {
+    uncertified: OnceLock<Box<[u8]>>,
+    certified: OnceLock<Box<[u8]>>,
 }
 
 /// What a block is, without its transactions.
@@ -198,6 +208,7 @@ impl Chain {
         Self {
             service,
             recent: Mutex::default(),
+            certified: Mutex::default(),
         }
     }
 
@@ -216,6 +227,22 @@ impl Chain {
         Ok(Some(seen))
     }
 
+    /// Whether a majority has signed a header that commits to the results of the block at `height`.
+    pub(super) fn is_certified(&self, height: Height) -> Result<bool, Unavailable> {
+        let newest = *self.service.status.watch_certified().borrow();
+        let cache = || self.certified.lock().unwrap_or_else(PoisonError::into_inner);
+        let (cached, mut covered) = *cache();
+        // Every subscriber asks this for every block, so the header is read only if it can change the answer.
+        if covered < height && height < newest && cached != newest {
+            let Some(header) = self.service.look(|| self.service.store.header(newest))? else {
+                return Ok(false);
+            };
+            covered = header.executed.height;
+            *cache() = (newest, covered);
+        }
+        Ok(height <= covered)
+    }
+
     fn remembered(&self, height: Height) -> Option<Arc<Seen>> {
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         let place = recent.iter().position(|seen| seen.height() == height)?;
@@ -227,7 +254,7 @@ impl Chain {
 
 impl Seen {
     fn new(block: Block, outcomes: Vec<Outcome>) -> Self {
-        let told = block.transactions().iter().map(|_| OnceLock::new()).collect();
+        let told = block.transactions().iter().map(|_| EventJson::default()).collect();
         Self {
             block,
             outcomes,
@@ -328,10 +355,11 @@ impl Seen {
     }
 
     /// What subscribers are told of a transaction, written once for all of them.
-    pub(super) fn told(&self, position: usize, members: &Membership) -> &[u8] {
+    pub(super) fn told(&self, position: usize, certified: bool, members: &Membership) -> &[u8] {
         self.told.get(position).map_or(&[], |told| {
-            told.get_or_init(|| {
-                let transaction = self.transaction(position, false, members);
+            let json = if certified { &told.certified } else { &told.uncertified };
+            json.get_or_init(|| {
+                let transaction = self.transaction(position, certified, members);
                 serde_json::to_vec(&transaction).unwrap_or_default().into()
             })
         })

@@ -6,6 +6,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::forms::Number;
 use crate::client_protocol::{Rejection, Unavailable};
 
 /// Why a request was not served.
@@ -13,13 +14,15 @@ use crate::client_protocol::{Rejection, Unavailable};
 pub(crate) struct Problem {
     /// `urn:quipu:problem:CODE`.
     #[serde(rename = "type")]
-    kind: String,
+    #[schema(value_type = String)]
+    kind: Box<str>,
     /// The same for every problem of this code.
     title: &'static str,
     /// The status of the answer.
     status: u16,
     /// What happened here.
-    detail: String,
+    #[schema(value_type = String)]
+    detail: Box<str>,
     /// For programs.
     code: &'static str,
     /// What to do.
@@ -27,6 +30,9 @@ pub(crate) struct Problem {
     /// When to try again, ms; the header `Retry-After` has whole seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_after_ms: Option<u64>,
+    /// With `not_known_here`: the height from which this node has every block.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    known_from: Option<Number>,
 }
 
 /// Code, status, title and hint of each problem.
@@ -158,13 +164,14 @@ const BROKEN: Kind = (
 impl Problem {
     pub(crate) fn new((code, status, title, hint): Kind, detail: impl Into<String>) -> Self {
         Self {
-            kind: format!("urn:quipu:problem:{code}"),
+            kind: format!("urn:quipu:problem:{code}").into(),
             title,
             status: status.as_u16(),
-            detail: detail.into(),
+            detail: detail.into().into(),
             code,
             hint,
             retry_after_ms: None,
+            known_from: None,
         }
     }
 
@@ -216,7 +223,10 @@ impl From<Unavailable> for Problem {
         match why {
             Unavailable::Invalid(_) => Self::invalid(detail),
             Unavailable::Store(_) => Self::new(BROKEN, detail),
-            Unavailable::NotKnownHere { .. } => Self::new(NOT_KNOWN, detail),
+            Unavailable::NotKnownHere { from } => Self {
+                known_from: Some(from.into()),
+                ..Self::new(NOT_KNOWN, detail)
+            },
             Unavailable::Busy => Self::new(BUSY, detail).again(SOON),
             Unavailable::NoLeader => soon("no_leader"),
             Unavailable::Stopping => soon("stopping"),

@@ -10,11 +10,12 @@ use quipu_ledger::state::StateKey;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::Api;
 use super::asked::Asked;
 use super::forms::{Digest, Number, Place, Text, place_word, read_place};
+use super::paging::Cursor;
 use super::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
 use super::visitors::Room;
+use super::{Api, freshness};
 use crate::client_protocol::{Answer, Call, Consistency, Entry, VersionEntry};
 
 /// A value of the world state.
@@ -80,31 +81,31 @@ pub(super) struct HistoryPage {
     params(
         ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "Where"),
         ("prefix" = Option<String>, Query, description = "What the keys begin with; percent-encoded, any byte"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before", pattern = "^([0-9a-f]{2})*$"),
+        ("after" = Option<String>, Query, pattern = "^([0-9a-f]{2})*(-[0-9]+)?$",
+            description = "The `next` of the previous page; the read continues at the height of that page"),
         ("at" = Option<Number>, Query, description = "As they were after this block; now if not given"),
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "At most so many; 100 if not given"),
         ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
             description = "`linearizable` (default), or `local`: what this node has"),
     ),
     responses(
-        (status = 200, description = "Keys in order; fewer where values are long", body = EntryPage),
+        (status = 200, description = "Keys in order; a page may be short or empty and have a `next`", body = EntryPage),
         (status = 404, description = "This node does not have blocks so old"),
     ),
 )]
 pub(super) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
     let namespace = asked.namespace(2)?;
-    let after = asked.bytes("after")?.map(hex::decode).transpose();
-    let after = after.map_err(|_| Problem::invalid("'after' is not the `next` of a page"))?;
-    let (prefix, at) = (asked.bytes("prefix")?.unwrap_or_default(), asked.parameter("at")?);
+    let cursor = Cursor::take(&mut asked, |key| hex::decode(key).ok())?;
+    let prefix = asked.bytes("prefix")?.unwrap_or_default();
     let (limit, consistency) = (asked.limit()?, asked.consistency()?);
     asked.end()?;
     let call = Call::Scan {
         namespace: namespace.clone(),
         prefix,
-        after: after.map(Into::into),
-        at,
+        after: cursor.after.clone().map(Into::into),
+        at: cursor.at,
         limit,
-        consistency,
+        consistency: cursor.consistency(&api, consistency),
     };
     let (entries, next, height) = match api.call(call).await? {
         Answer::Entries { entries, next, height } => (entries, next, height),
@@ -116,7 +117,7 @@ pub(super) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -
             .into_iter()
             .map(|entry| EntryView::new(&namespace, &entry))
             .collect(),
-        next: next.map(hex::encode),
+        next: next.map(|key| cursor.next(hex::encode(key), height)),
         height: height.into(),
     })
 }
@@ -183,8 +184,9 @@ pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
     params(
         ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "Where"),
         ("key" = String, Path, description = "Percent-encoded, any byte; a slash as %2F"),
-        ("after" = Option<String>, Query, description = "The `next` of the page before: HEIGHT.POSITION",
-            pattern = r"^[0-9]+\.[0-9]+$"),
+        ("after" = Option<String>, Query, pattern = r"^[0-9]+\.[0-9]+(-[0-9]+)?$",
+            description = "The `next` of the previous page, or a version as HEIGHT.POSITION"),
+        ("at" = Option<Number>, Query, description = "Only versions up to this block; all if not given"),
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "At most so many; 100 if not given"),
         ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
             description = "`linearizable` (default), or `local`: what this node has"),
@@ -196,22 +198,26 @@ pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
 )]
 pub(super) async fn history(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
     let (namespace, key) = (asked.namespace(2)?, asked.name(3, "key")?.to_vec());
-    let after = match asked.bytes("after")? {
-        None => None,
-        Some(word) => Some(read_place(&word).ok_or_else(|| Problem::invalid("'after' is HEIGHT.POSITION, like 12.0"))?),
-    };
+    let cursor = Cursor::take(&mut asked, read_place)?;
     let (limit, consistency) = (asked.limit()?, asked.consistency()?);
     asked.end()?;
     let call = Call::History {
         namespace: namespace.clone(),
         key: key.clone(),
-        after,
+        after: cursor.after,
         limit,
-        consistency,
+        consistency: cursor.consistency(&api, consistency),
     };
-    let Answer::Versions { versions, next, height } = api.call(call).await? else {
-        return Err(unexpected());
+    let (mut versions, next, executed) = match api.call(call).await? {
+        Answer::Versions { versions, next, height } => (versions, next, height),
+        _ => return Err(unexpected()),
     };
+    let height = cursor.at.unwrap_or(executed);
+    if height > executed {
+        return Err(not_executed(executed));
+    }
+    versions.retain(|entry| entry.version.height <= height);
+    let next = next.filter(|next| next.height <= height);
     let writing = |VersionEntry { version, id, value }| WritingView {
         namespace: namespace.to_string(),
         key: key.as_slice().into(),
@@ -222,7 +228,7 @@ pub(super) async fn history(State(api): State<Api>, room: Room, mut asked: Asked
     };
     room.json(&HistoryPage {
         entries: versions.into_iter().map(writing).collect(),
-        next: next.map(|next| place_word(next).to_string()),
+        next: next.map(|next| cursor.next(place_word(next), height)),
         height: height.into(),
     })
 }
@@ -240,6 +246,8 @@ pub(super) async fn history(State(api): State<Api>, room: Room, mut asked: Asked
         ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "Where"),
         ("key" = String, Path, description = "Percent-encoded, any byte; a slash as %2F"),
         ("at" = Option<Number>, Query, description = "As it was after this block; now if not given"),
+        ("max_age" = Option<u32>, Query, minimum = 0, maximum = 31_536_000,
+            description = "Maximum age of the certified block in seconds; a quiet network adds a block. Not with `at`"),
     ),
     responses(
         (status = 200, description = "The proof", body = Vec<u8>, content_type = "application/octet-stream"),
@@ -250,7 +258,16 @@ pub(super) async fn history(State(api): State<Api>, room: Room, mut asked: Asked
 pub(super) async fn proof(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
     let key = StateKey::new(&asked.namespace(2)?, asked.name(3, "key")?);
     let at: Option<Height> = asked.parameter("at")?;
+    let max_age = freshness::max_age(&mut asked)?;
     asked.end()?;
+    if let Some(max_age) = max_age {
+        if at.is_some() {
+            return Err(Problem::invalid(
+                "'max_age' applies to the latest state; omit it or 'at'",
+            ));
+        }
+        api.await_fresh_block(max_age).await?;
+    }
     let call = Call::ProveState {
         question: Question::Key(key),
         at,

@@ -19,15 +19,15 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use utoipa::ToSchema;
 
-use super::Api;
 use super::asked::Asked;
 use super::body::{self, Kind};
 use super::chain::{Status, Transaction, TransactionResult};
 use super::forms::Digest;
 use super::problem::{NOT_CERTIFIED, NOT_FOUND, Problem};
 use super::visitors::{Room, Visitor};
+use super::{Api, freshness};
 use crate::admit;
-use crate::client_protocol::{Answer, Call, Receipt, Rejection, Unavailable};
+use crate::client_protocol::{Answer, Call, Receipt, Rejection};
 use crate::reply::Reply;
 
 /// Longest that a caller can wait.
@@ -189,7 +189,7 @@ pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
         let transaction = seen.block.transactions().get(position).ok_or_else(|| not_found(id))?;
         return room.raw(transaction.bytes().to_vec(), [("quipu-height", height.to_string())]);
     }
-    let transaction = seen.proven(position, api.is_certified(height)?, &api.service.members.now());
+    let transaction = seen.proven(position, api.chain.is_certified(height)?, &api.service.members.now());
     room.json(&transaction.ok_or_else(|| not_found(id))?)
 }
 
@@ -205,6 +205,9 @@ pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
     params(
         ("id" = Digest, Path, description = "The transaction's id"),
         ("newest" = Option<bool>, Query, description = "Under the newest certificate, not the first that can prove it"),
+        ("max_age" = Option<u32>, Query, minimum = 0, maximum = 31_536_000,
+            description = "Maximum age of the certified block in seconds, which implies `newest`; a quiet network adds \
+                           a block"),
     ),
     responses(
         (status = 200, description = "The receipt", body = Vec<u8>, content_type = "application/octet-stream"),
@@ -214,8 +217,13 @@ pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
 )]
 pub(super) async fn receipt(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
     let id = TransactionId(asked.named(2, "id")?);
-    let newest = asked.parameter("newest")?.unwrap_or(false);
+    let max_age = freshness::max_age(&mut asked)?;
+    let newest = asked.parameter("newest")?.unwrap_or(false) || max_age.is_some();
     asked.end()?;
+    if let Some(max_age) = max_age {
+        api.find(id, None).await?;
+        api.await_fresh_block(max_age).await?;
+    }
     match api
         .prove(Call::Prove {
             id,
@@ -292,21 +300,14 @@ impl Api {
             height: receipt.version.height.into(),
             position: receipt.version.position.into(),
             block: receipt.block.into(),
-            certified: self.is_certified(receipt.version.height)?,
+            certified: self.chain.is_certified(receipt.version.height)?,
         })
     }
 
-    /// Whether a majority has signed what came of a height: that stands in the header that it has signed.
-    fn is_certified(&self, height: Height) -> Result<bool, Unavailable> {
-        let newest = *self.service.status.watch_certified().borrow();
-        let header = self.service.look(|| self.service.store.header(newest))?;
-        Ok(header.is_some_and(|header| header.executed.height >= height))
-    }
-
-    /// Waits for that.
+    /// Waits until the results of the block at `height` are certified, or until the deadline.
     async fn certified(&self, height: Height, until: Instant) {
         let mut certified = self.service.status.watch_certified();
-        while self.is_certified(height) == Ok(false) {
+        while self.chain.is_certified(height) == Ok(false) {
             if !matches!(timeout_at(until, certified.changed()).await, Ok(Ok(()))) {
                 return;
             }
