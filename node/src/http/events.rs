@@ -47,7 +47,7 @@ enum Kinds {
 /// Follow the chain
 ///
 /// Server-sent events: `event: transaction` with the transaction as `GET /v1/transactions/{id}` shows it, without
-/// `merkle`, and `certified` as it was when the block was new; `event: block` with the block as `GET /v1/blocks` lists
+/// `merkle`, and `certified` as it is when the event is sent; `event: block` with the block as `GET /v1/blocks` lists
 /// it, after its transactions. With a filter, blocks without a transaction that fits are left out. `id` is
 /// `HEIGHT.POSITION`, or `HEIGHT` once the block is complete; an event without data has a new `id` alone.
 #[utoipa::path(
@@ -160,7 +160,13 @@ impl Cursor {
     }
 
     /// The next piece of a block; goes on to the block above once this one is complete.
-    fn take(&mut self, seen: &Seen, (filter, kinds): (&Filter, Kinds), members: &Membership) -> Vec<u8> {
+    fn take(
+        &mut self,
+        seen: &Seen,
+        (filter, kinds): (&Filter, Kinds),
+        certified: bool,
+        members: &Membership,
+    ) -> Vec<u8> {
         let mut piece = Vec::new();
         let height = self.height;
         for (position, transaction) in seen.block.transactions().iter().enumerate().skip(self.position) {
@@ -175,7 +181,7 @@ impl Cursor {
                 &mut piece,
                 "transaction",
                 &format!("{height}.{position}"),
-                seen.told(position, members),
+                seen.told(position, certified, members),
             );
             if piece.len() >= PIECE {
                 self.position = position.saturating_add(1);
@@ -234,15 +240,17 @@ impl Follower {
         let far = self.known.since(self.cursor.height) > FAR;
         let _turn = if far { api.searches.acquire().await.ok() } else { None };
         let members = api.service.members.now();
-        for _ in 0..SEARCHED {
+        for searched in 0..SEARCHED {
             if self.cursor.height >= self.known {
                 return ControlFlow::Continue(());
             }
             let Ok(Some(seen)) = api.chain.block(self.cursor.height) else {
                 // It cannot be read now, or is not kept: who comes again hears why.
-                return ControlFlow::Break(None);
+                // The id of the last skipped block makes the subscriber resume here, not before it.
+                return ControlFlow::Break(self.cursor.height.previous().filter(|_| searched > 0).map(id_alone));
             };
-            let piece = self.cursor.take(&seen, (&self.filter, self.kinds), &members);
+            let certified = api.chain.is_certified(seen.height()) == Ok(true);
+            let piece = self.cursor.take(&seen, (&self.filter, self.kinds), certified, &members);
             if !piece.is_empty() {
                 // Where there is no room, the stream ends: who comes again gets it then.
                 return ControlFlow::Break(api.visitors.part(self.visitor, piece));
