@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use quipu_ledger::operation::{Condition, Operation, Version};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Answer, Call, Consistency, Entry};
+use quipu_node::client::{Client, ReadOptions};
+use quipu_node::client_protocol::Entry;
 use rand::SeedableRng;
 use tokio::task::JoinSet;
 
@@ -18,7 +18,6 @@ use super::Workload;
 use super::keys::Chance;
 use super::supply::Plan;
 use crate::failure::{Exit, Failure};
-use crate::session::unexpected;
 use crate::tx::settle::{Fate, settle};
 
 /// What each account begins with.
@@ -136,30 +135,12 @@ pub(super) fn sign(plan: &Plan, from: Account, to: Account) -> Result<SignedTran
 
 /// Looks at all accounts: their sum is what it was.
 pub(super) async fn audit(client: &Client, plan: &Plan, wait: Duration) -> Result<(), Failure> {
+    let (prefix, options) = (plan.space.prefix(), ReadOptions::default());
+    let accounts = client.scan(&plan.namespace, prefix.as_bytes(), &options, wait).await?;
     let (mut sum, mut found) = (0_u64, 0_u64);
-    let mut after = None;
-    loop {
-        let call = Call::Scan {
-            namespace: plan.namespace.clone(),
-            prefix: plan.space.prefix().as_bytes().to_vec(),
-            after: after.take(),
-            at: None,
-            limit: quipu_node::client_protocol::MAX_PAGE_ENTRIES,
-            consistency: Consistency::Linearizable,
-        };
-        let (entries, next) = match client.call(call, wait).await? {
-            Answer::Entries { entries, next, .. } => (entries, next),
-            Answer::Unavailable(unavailable) => return Err(unavailable.into()),
-            other => return Err(unexpected(&other)),
-        };
-        for entry in &entries {
-            sum = sum.saturating_add(balance(&entry.value)?);
-            found = found.saturating_add(1);
-        }
-        if next.is_none() {
-            break;
-        }
-        after = next;
+    for entry in &accounts.items {
+        sum = sum.saturating_add(balance(&entry.value)?);
+        found = found.saturating_add(1);
     }
     let expected = plan.space.count.saturating_mul(BALANCE);
     if (found, sum) == (plan.space.count, expected) {
