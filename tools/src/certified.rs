@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::{BlockId, Height, TimeMs};
+use quipu_crypto::id::{BlockId, Height, TimeMs, TransactionId};
 use quipu_ledger::proof::ProofFault;
 use quipu_ledger::receipt::{Certified, Demands, ReceiptFault, Signer};
 use quipu_node::client_protocol::{Answer, Call};
@@ -20,8 +20,8 @@ use crate::value::{read_block_name, read_duration, time_text, with};
 /// Pause before the nodes are asked again whether a certificate has come.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Why there may be nothing newer.
-const IDLE: &str = "a network makes a new certificate after its next transaction";
+/// The longest wait for the answer to a request for a fresh block.
+const REFRESH_WAIT: Duration = Duration::from_secs(1);
 
 /// Requirements that a proof file must meet.
 #[derive(Args, Debug)]
@@ -74,6 +74,41 @@ pub(crate) async fn ask(session: &Session, call: Call, wait: Duration, what: &st
     }
 }
 
+/// The result of verifying a receipt or a proof that a node has sent.
+pub(crate) type Verdict<T> = Result<T, ProofFault>;
+
+/// Calls `fetch` with the remaining time until its result meets `max_age`. Each time the result is too old, this asks
+/// the network for a fresh block. Returns the last verdict if no fresh one arrives within `wait`.
+pub(crate) async fn fetch_fresh<T>(
+    session: &Session,
+    max_age: Option<Duration>,
+    wait: Duration,
+    fetch: impl AsyncFn(Duration) -> Result<Verdict<T>, Failure>,
+) -> Result<Verdict<T>, Failure> {
+    let begun = Instant::now();
+    let left = || wait.saturating_sub(begun.elapsed());
+    // No block can be zero seconds old by the time it is verified.
+    let can_refresh = max_age.is_some_and(|age| !age.is_zero());
+    let mut verdict = fetch(wait).await?;
+    while let Err(ProofFault::Certification(ReceiptFault::TooOld { not_before, .. })) = verdict
+        && can_refresh
+        && left() > PAUSE
+    {
+        // The leader adds a block to settle whether a transaction that expires at this time can still arrive.
+        let lookup = Call::Lookup {
+            id: TransactionId(Hash::ZERO),
+            expires_at: Some(not_before),
+        };
+        let _next_fetch_shows_the_effect = session.call(lookup, left().min(REFRESH_WAIT)).await;
+        tokio::time::sleep(PAUSE).await;
+        verdict = match fetch(left()).await {
+            Err(_) if left() <= PAUSE => break,
+            fetched => fetched?,
+        };
+    }
+    Ok(verdict)
+}
+
 /// Why a `receipt` or a `proof` is not taken. `from` says where it came from.
 pub(crate) fn refused(from: &str, what: &str, fault: &ProofFault) -> Failure {
     let (code, message) = if fault.is_lie() {
@@ -87,10 +122,10 @@ pub(crate) fn refused(from: &str, what: &str, fault: &ProofFault) -> Failure {
             "get it again with the same --trust; or compare its block {certified} with `quipu block show {certified}` \
              of a node that you trust"
         ),
-        ProofFault::Certification(ReceiptFault::TooOld { .. }) if what == "receipt" => {
-            format!("get it again with --newest, under the newest certificate; {IDLE}")
-        }
-        ProofFault::Certification(ReceiptFault::TooOld { .. }) => format!("get it again; {IDLE}"),
+        ProofFault::Certification(ReceiptFault::TooOld { .. }) => format!(
+            "get the {what} with --max-age, which asks a quiet network for a fresh block; if that fails, allow a \
+             greater age, and check this machine's clock and `quipu network status`"
+        ),
         ProofFault::Past(_) => "get it again without --at, or verify it without --max-age".to_owned(),
         ProofFault::Certification(ReceiptFault::NeedsTrust(_)) => format!(
             "if you know that block from a source that you trust, name it with --trust; or get the {what} again \

@@ -1,80 +1,59 @@
 //! Keeps `history`: all versions of a key, oldest first, deletions included.
 
 use clap::Args;
+use quipu_crypto::id::Height;
 use quipu_ledger::operation::Version;
 use quipu_ledger::shown::in_line;
-use quipu_node::client_protocol::{Answer, Call, MAX_PAGE_ENTRIES, VersionEntry};
+use quipu_node::client_protocol::VersionEntry;
 use serde_json::{Value, json};
 
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::get::Reading;
 use crate::output::Output;
-use crate::session::{READ_TIMEOUT, Session, unexpected};
+use crate::scan::read_options;
+use crate::session::{READ_TIMEOUT, Session};
 use crate::value::{bytes_json, read_bytes, read_version, version_json};
 
 /// Read all versions of a key, oldest first.
 #[derive(Args, Debug)]
+// A printed continuation can be appended to a command that already has these options.
+#[command(args_override_self = true)]
 pub(crate) struct History {
     /// The key whose versions to read.
     key: String,
     /// Maximum number of versions to return.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Return only versions after this one; pass `next` from the previous page.
+    /// Return only versions after this one. To continue a read, pass its `next` here and its `height` as --at.
     #[arg(long, value_name = "HEIGHT.POSITION", value_parser = read_version)]
     after: Option<Version>,
+    /// Return only versions up to the block at this height.
+    #[arg(long, value_name = "HEIGHT")]
+    at: Option<Height>,
     #[command(flatten)]
     reading: Reading,
 }
 
 impl History {
     pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
-        let Reading {
-            namespace,
-            hex,
-            consistency,
-            identity,
-        } = &self.reading;
-        let key = read_bytes(&self.key, *hex)?;
-        let session = Session::open(global, identity)?;
+        let namespace = &self.reading.namespace;
+        let key = read_bytes(&self.key, self.reading.hex)?;
+        let session = Session::open(global, &self.reading.identity)?;
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-        let mut versions: Vec<VersionEntry> = Vec::new();
-        let mut after = self.after;
-        session.run(async {
-            loop {
-                let left = self
-                    .limit
-                    .saturating_sub(u32::try_from(versions.len()).unwrap_or(u32::MAX));
-                let call = Call::History {
-                    namespace: namespace.clone(),
-                    key: key.clone(),
-                    after,
-                    limit: left.min(MAX_PAGE_ENTRIES),
-                    consistency: (*consistency).into(),
-                };
-                match session.call(call, wait).await? {
-                    Answer::Versions {
-                        versions: page, next, ..
-                    } => {
-                        versions.extend(page);
-                        after = next;
-                        if after.is_none() || versions.len() >= usize::try_from(self.limit).unwrap_or(usize::MAX) {
-                            return Ok(());
-                        }
-                    }
-                    other => return Err(unexpected(&other)),
-                }
-            }
-        })?;
+        let options = read_options(&self.reading, self.after, self.at, self.limit);
+        let listing = session.run(async { Ok(session.client.history(namespace, &key, &options, wait).await?) })?;
+        let (versions, next, height) = (listing.items, listing.next, listing.height);
         if versions.is_empty() && self.after.is_none() {
-            let text = format!("key '{}' was never written in namespace '{namespace}'", self.key);
+            let until = self.at.map(|at| format!(" up to height {at}")).unwrap_or_default();
+            let text = format!("key '{}' was never written in namespace '{namespace}'{until}", self.key);
             return Err(Failure::new(Exit::NotFound, "not_found", text).hint("`quipu scan` lists the keys"));
         }
         if output.is_json() {
             let entry = |version| self.entry_json(&key, version);
             let list: Vec<Value> = versions.iter().map(entry).collect();
-            return output.line(json!({"entries": list, "next": after.map(|next| next.to_string())}));
+            let next = next.map(|next| next.to_string());
+            return output.line(json!({"entries": list, "next": next, "height": height.to_string()}));
         }
         for version in &versions {
             let value = version
@@ -83,8 +62,8 @@ impl History {
                 .map_or_else(|| "(deleted)".to_owned(), |value| in_line(value));
             output.line(format_args!("{}\t{}\t{value}", version.version, version.id))?;
         }
-        if let Some(next) = after {
-            output.note(format_args!("there is more: --after {next}"));
+        if let Some(next) = next {
+            output.note(format_args!("there is more: --after {next} --at {height}"));
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use quipu_ledger::shown::in_line;
 use quipu_node::client_protocol::{Answer, Call, Entry};
 use serde_json::{Value, json};
 
-use crate::certified::{self, Demanded, refused};
+use crate::certified::{self, Demanded, Verdict, refused};
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::get::{Reading, entry_json};
@@ -52,9 +52,10 @@ pub(crate) struct Proving {
     /// Prove the voter set starting from this trusted block. Verifiers must pass the same block with --trust.
     #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name, requires = "proof")]
     trust: Option<(Height, Hash)>,
-    /// Reject a state certified longer ago than this, by this machine's clock: a node could be hiding later changes.
+    /// Require a state certified at most this long ago, by this machine's clock, so that a node cannot hide later
+    /// changes. A quiet network is asked for a fresh block.
     #[arg(long, value_name = "TIME", value_parser = read_duration, requires = "proof")]
-    max_age: Option<Duration>,
+    pub(crate) max_age: Option<Duration>,
 }
 
 /// An answer that is proven, and what is told of it beside.
@@ -107,14 +108,15 @@ impl Proving {
         };
         let what = at.map_or_else(|| "the state".to_owned(), |at| format!("block {at}"));
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-        let bytes = match session.run(certified::ask(session, call, wait, &what))? {
-            Answer::StateProof { proof } => proof.into_vec(),
-            Answer::NotFound { height } => return Err(not_yet(&what, height)),
-            other => return Err(unexpected(&other)),
+        let fetch = async |wait| match certified::ask(session, call.clone(), wait, &what).await? {
+            Answer::StateProof { proof } => self.verify(session, proof.into_vec()),
+            Answer::NotFound { height } => Err(not_yet(&what, height)),
+            other => Err(unexpected(&other)),
         };
-        let state = StateProof::decode(&bytes)
-            .map_err(|error| odd(&format!("that is no state proof: {error}")))?
-            .verify(&session.genesis.block(), &certified::demands(self.trust, self.max_age))
+        // A fresh block does not make the state at a fixed height any younger.
+        let max_age = self.max_age.filter(|_| at.is_none());
+        let (state, bytes) = session
+            .run(certified::fetch_fresh(session, max_age, wait, fetch))?
             .map_err(|fault| refused("what the node sent", "proof", &fault))?;
         if state.question != *question || at.is_some_and(|at| at != state.height) {
             return Err(odd(&format!("that proves something else: {state}")));
@@ -127,6 +129,12 @@ impl Proving {
             file: self.out.clone(),
             bytes: bytes.len(),
         })
+    }
+
+    fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<Verdict<(ProvenState, Vec<u8>)>, Failure> {
+        let proof = StateProof::decode(&bytes).map_err(|error| odd(&format!("that is no state proof: {error}")))?;
+        let verdict = proof.verify(&session.genesis.block(), &certified::demands(self.trust, self.max_age));
+        Ok(verdict.map(|state| (state, bytes)))
     }
 }
 

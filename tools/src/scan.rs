@@ -4,20 +4,23 @@ use clap::Args;
 use quipu_crypto::id::Height;
 use quipu_ledger::proof::Question;
 use quipu_ledger::shown::in_line;
-use quipu_node::client_protocol::{Answer, Call, Entry, MAX_PAGE_ENTRIES};
+use quipu_node::client::{ReadError, ReadOptions};
+use quipu_node::client_protocol::Entry;
 use serde_bytes::ByteBuf;
 use serde_json::json;
 
 use crate::cli::Global;
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::get::{Reading, entry_json};
 use crate::output::Output;
 use crate::proof::{Proven, Proving, not_yet};
-use crate::session::{READ_TIMEOUT, Session, unexpected};
+use crate::session::{READ_TIMEOUT, Session};
 use crate::value::{bytes_json, read_bytes, with};
 
-/// List the keys that start with a prefix, in order.
+/// List the keys that start with a prefix, in order, from the state at one height.
 #[derive(Args, Debug)]
+// A printed continuation can be appended to a command that already has these options.
+#[command(args_override_self = true)]
 pub(crate) struct Scan {
     /// The key prefix (default: all keys).
     #[arg(default_value = "", hide_default_value = true)]
@@ -25,9 +28,15 @@ pub(crate) struct Scan {
     /// Maximum number of keys to return; at most 1000 with a proof.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Return only keys after this one; pass `next` from the previous page.
-    #[arg(long, value_name = "KEY")]
+    /// Return only keys after this one. To continue a scan, pass its `next` here and its `height` as --at.
+    #[arg(long, value_name = "KEY", overrides_with = "after_hex")]
     after: Option<String>,
+    /// Like --after, but the key is in hex, whether or not the prefix is.
+    #[arg(long, value_name = "HEX")]
+    after_hex: Option<String>,
+    /// Cancel an earlier --max-age. Later pages of a scan prove the height of the first, not the latest state.
+    #[arg(long, overrides_with = "max_age")]
+    no_max_age: bool,
     /// Read the state as it was after the block at this height.
     #[arg(long, value_name = "HEIGHT")]
     at: Option<Height>,
@@ -67,15 +76,33 @@ impl Scan {
             output.note(proven.note());
         }
         if let Some(next) = &found.next {
-            output.note(format_args!("there is more: --after '{}'", in_line(next)));
+            output.note(format_args!("there is more: {}", self.continuation(next, found.height)));
         }
         Ok(())
+    }
+
+    /// The options that continue this scan after `next`, ready to paste into a shell.
+    fn continuation(&self, next: &[u8], height: Height) -> String {
+        let is_literal = |byte: &u8| matches!(byte, b' '..=b'~') && !b"'\\!".contains(byte);
+        let after = if !self.reading.hex && !next.starts_with(b"-") && next.iter().all(is_literal) {
+            format!("--after '{}'", in_line(next))
+        } else {
+            format!("--after-hex {}", hex::encode(next))
+        };
+        let age = self.proving.max_age.map_or("", |_| " --no-max-age");
+        format!("{after} --at {height}{age}")
     }
 
     fn find(&self, global: &Global) -> Result<Found, Failure> {
         let read = |text: &String| read_bytes(text, self.reading.hex);
         let prefix = read(&self.prefix)?;
-        let after = self.after.as_ref().map(read).transpose()?.map(ByteBuf::from);
+        let after = match &self.after_hex {
+            Some(text) => Some(
+                hex::decode(text)
+                    .map_err(|error| Failure::usage(format!("--after-hex '{text}' is not hex: {error}")))?,
+            ),
+            None => self.after.as_ref().map(read).transpose()?,
+        };
         let session = Session::open(global, &self.reading.identity)?;
         if !self.proving.proof {
             return session.run(self.read(&session, global, &prefix, after));
@@ -83,7 +110,7 @@ impl Scan {
         let question = Question::Prefix {
             namespace: self.reading.namespace.clone(),
             prefix,
-            after,
+            after: after.map(ByteBuf::from),
         };
         let asking = (&session, global, &self.reading);
         let proven = self.proving.ask(asking, &question, self.at, self.limit)?;
@@ -95,48 +122,46 @@ impl Scan {
         })
     }
 
-    /// What nodes say, page by page.
+    /// Scans without a proof.
     async fn read(
         &self,
         session: &Session,
         global: &Global,
         prefix: &[u8],
-        mut after: Option<ByteBuf>,
+        after: Option<Vec<u8>>,
     ) -> Result<Found, Failure> {
+        let options = read_options(&self.reading, after, self.at, self.limit);
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-        let mut entries = Vec::new();
-        loop {
-            let have = u32::try_from(entries.len()).unwrap_or(u32::MAX);
-            let call = Call::Scan {
-                namespace: self.reading.namespace.clone(),
-                prefix: prefix.to_vec(),
-                after: after.take(),
-                at: self.at,
-                limit: self.limit.saturating_sub(have).min(MAX_PAGE_ENTRIES),
-                consistency: self.reading.consistency.into(),
-            };
-            match session.call(call, wait).await? {
-                Answer::Entries {
-                    entries: page,
-                    next,
-                    height,
-                } => {
-                    entries.extend(page);
-                    after = next;
-                    if after.is_none() || entries.len() >= usize::try_from(self.limit).unwrap_or(usize::MAX) {
-                        return Ok(Found {
-                            entries,
-                            next: after.map(ByteBuf::into_vec),
-                            height,
-                            proven: None,
-                        });
-                    }
-                }
-                Answer::NotFound { height } => {
-                    return Err(not_yet(&format!("block {}", self.at.unwrap_or_default()), height));
-                }
-                other => return Err(unexpected(&other)),
-            }
+        let scan = session.client.scan(&self.reading.namespace, prefix, &options, wait);
+        let listing = scan.await?;
+        Ok(Found {
+            entries: listing.items,
+            next: listing.next,
+            height: listing.height,
+            proven: None,
+        })
+    }
+}
+
+/// The options of a paged read, from those of the command line.
+pub(crate) fn read_options<C>(reading: &Reading, after: Option<C>, at: Option<Height>, limit: u32) -> ReadOptions<C> {
+    let mut options = ReadOptions::default();
+    options.after = after;
+    options.at = at;
+    options.limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    options.consistency = reading.consistency.into();
+    options
+}
+
+impl From<ReadError> for Failure {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Client(error) => error.into(),
+            ReadError::Unavailable(unavailable) => unavailable.into(),
+            ReadError::NotExecuted { wanted, executed } => not_yet(&format!("block {wanted}"), executed),
+            ReadError::HeightUnavailable { .. } => Self::new(Exit::Unavailable, "height_unavailable", error)
+                .hint("repeat the scan, use a longer prefix, or pass a node that keeps the whole chain with --contact"),
+            _ => Self::general("protocol", error).hint("try another node with --contact"),
         }
     }
 }

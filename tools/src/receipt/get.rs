@@ -8,17 +8,17 @@ use std::time::Duration;
 use clap::Args;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TransactionId};
-use quipu_ledger::receipt::Receipt;
+use quipu_ledger::receipt::{Proven, Receipt};
 use quipu_node::client_protocol::{Answer, Call};
 use serde_json::json;
 
 use super::{proven_json, proven_text};
-use crate::certified;
+use crate::certified::{self, Verdict};
 use crate::cli::{Global, Identity};
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
 use crate::session::{READ_TIMEOUT, Session, unexpected};
-use crate::value::{read_block_name, with};
+use crate::value::{read_block_name, read_duration, with};
 
 /// Fetch the receipt of a transaction and write it to a file.
 #[derive(Args, Debug)]
@@ -28,9 +28,13 @@ pub(crate) struct Get {
     /// The output file (default: ID.receipt in the current directory).
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Use the newest certificate instead of the first that covers the transaction; for verifiers that use --max-age.
+    /// Use the newest certificate instead of the first that covers the transaction.
     #[arg(long)]
     newest: bool,
+    /// Require a certified block that is at most this old, for verifiers that use --max-age. Implies --newest. A quiet
+    /// network is asked for a fresh block.
+    #[arg(long, value_name = "TIME", value_parser = read_duration)]
+    max_age: Option<Duration>,
     /// Prove the voter set starting from this trusted block. Verifiers must pass the same block with --trust.
     #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name)]
     trust: Option<(Height, Hash)>,
@@ -42,16 +46,11 @@ impl Get {
     pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         let session = Session::open(global, &self.identity)?;
         session.expect_certificates()?;
-        let bytes = session.run(self.ask(&session, global.timeout.unwrap_or(READ_TIMEOUT)))?;
-        let receipt = Receipt::decode(&bytes).map_err(|error| {
-            Failure::general(
-                "protocol",
-                format!("the node sent something that is no receipt: {error}"),
-            )
-        })?;
-        let proven = receipt
-            .verify(&session.genesis.block(), &certified::demands(self.trust, None))
-            .map_err(|fault| certified::refused("what the node sent", "receipt", &fault.into()))?;
+        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
+        let fetch = async |wait| self.verify(&session, self.ask(&session, wait).await?);
+        let (proven, bytes) = session
+            .run(certified::fetch_fresh(&session, self.max_age, wait, fetch))?
+            .map_err(|fault| certified::refused("what the node sent", "receipt", &fault))?;
         let path = self
             .out
             .clone()
@@ -66,11 +65,22 @@ impl Get {
         output.done(&json, text, format!("the receipt was written to {file}"))
     }
 
+    fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<Verdict<(Proven, Vec<u8>)>, Failure> {
+        let receipt = Receipt::decode(&bytes).map_err(|error| {
+            Failure::general(
+                "protocol",
+                format!("the node sent something that is no receipt: {error}"),
+            )
+        })?;
+        let verdict = receipt.verify(&session.genesis.block(), &certified::demands(self.trust, self.max_age));
+        Ok(verdict.map(|proven| (proven, bytes)).map_err(Into::into))
+    }
+
     async fn ask(&self, session: &Session, wait: Duration) -> Result<Vec<u8>, Failure> {
         let id = TransactionId(self.id);
         let call = Call::Prove {
             id,
-            newest: self.newest,
+            newest: self.newest || self.max_age.is_some(),
             since: self.trust.map(|(height, _)| height),
         };
         match certified::ask(session, call, wait, &format!("transaction {id}")).await? {

@@ -28,6 +28,7 @@ mod export;
 mod membership;
 mod network;
 mod operator;
+mod reads;
 mod receipt;
 mod recovery;
 mod rejoin;

@@ -1,0 +1,234 @@
+//! Paged reads stay at one height, and readers get fresh proofs from a quiet network.
+
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::organisations;
+use crate::run::network::Network;
+use crate::run::{Said, said, text};
+
+fn put(network: &Network, key: &[u8], value: &str) -> Value {
+    let (key, value) = (hex::encode(key), hex::encode(value));
+    network.quipu(&["tx", "put", "--hex", &key, &value]).expect(0).json()
+}
+
+fn values(page: &Value) -> Vec<String> {
+    let entries = page["entries"].as_array().unwrap();
+    entries.iter().map(|entry| text(&entry["value"])).collect()
+}
+
+/// Sends a GET request. Returns the status and the reader of the body.
+fn request(node: &Value, path: &str) -> (u16, BufReader<TcpStream>) {
+    let address = text(&node["http"]).replace("http://", "");
+    let mut stream = TcpStream::connect(&address).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").unwrap();
+    let mut reader = BufReader::new(stream);
+    let lines = (&mut reader).lines().map(Result::unwrap);
+    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+    (head[0].split(' ').nth(1).unwrap().parse().unwrap(), reader)
+}
+
+fn get_bytes(node: &Value, path: &str, status: u16) -> Vec<u8> {
+    let (found, mut reader) = request(node, path);
+    let mut body = Vec::new();
+    reader.read_to_end(&mut body).unwrap();
+    assert_eq!(found, status, "{path}: {}", String::from_utf8_lossy(&body));
+    body
+}
+
+fn get(node: &Value, path: &str, status: u16) -> Value {
+    serde_json::from_slice(&get_bytes(node, path, status)).unwrap()
+}
+
+/// Runs `quipu` with arguments that a shell splits.
+fn in_shell(network: &Network, arguments: &str) -> Said {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &format!("\"$0\" {arguments}"), env!("CARGO_BIN_EXE_quipu")]);
+    shell.env("QUIPU_NETWORK", network.dir());
+    said(shell.env_remove("QUIPU_KEY").env_remove("QUIPU_OUTPUT"))
+}
+
+/// Appends each printed continuation to `command`, and calls `between` before each later page. Returns the values.
+fn follow(network: &Network, command: &str, between: impl Fn()) -> Vec<String> {
+    let (mut command, mut values) = (command.to_owned(), Vec::new());
+    for _ in 0..20 {
+        let page = in_shell(network, &command).expect(0);
+        let value = |line: &str| line.rsplit('\t').next().unwrap().to_owned();
+        values.extend(page.out.lines().map(value));
+        let Some(more) = page.err.lines().find_map(|line| line.strip_prefix("there is more:")) else {
+            return values;
+        };
+        command.push_str(more);
+        between();
+    }
+    panic!("the pages do not end: {command}");
+}
+
+#[test]
+fn a_long_scan_under_writes_is_of_one_height_without_state_proofs() {
+    let network = organisations::Network::found_with(&["acme", "bank"], &["--without-state-proofs"]);
+    network.until(&["tx", "put", "a", "0"]);
+    // A page ends at 2 MiB, so these values put `a` and `z` on different pages.
+    std::fs::write(network.path("filler"), "x".repeat(240_000)).unwrap();
+    for number in 0..10 {
+        let key = format!("m{number}");
+        network.quipu(&["tx", "put", &key, "--value-file", "filler"]).expect(0);
+    }
+    let done = AtomicBool::new(false);
+    let write = |key| {
+        let counts = (0..).take_while(|_| !done.load(Ordering::Relaxed));
+        counts.for_each(|count: u32| drop(network.quipu(&["tx", "put", key, &count.to_string()])));
+    };
+    let scans: Vec<Said> = std::thread::scope(|scope| {
+        let _writers = ["a", "z"].map(|key| scope.spawn(move || write(key)));
+        let scans = (0..4).map(|_| network.quipu(&["scan", "--timeout", "60s"])).collect();
+        done.store(true, Ordering::Relaxed);
+        scans
+    });
+    for scan in scans {
+        let scan = scan.expect(0).json();
+        let height = text(&scan["height"]);
+        let entries = scan["entries"].as_array().unwrap();
+        for key in ["a", "z"] {
+            let scanned = entries.iter().find(|entry| entry["key"] == key);
+            let then = network.quipu(&["get", key, "--at", &height]);
+            let then = (then.code != Some(4)).then(|| then.expect(0).json());
+            assert_eq!(scanned, then.as_ref(), "at height {height}");
+        }
+    }
+}
+
+#[test]
+fn a_printed_continuation_works_for_every_key_and_keeps_the_height() {
+    let network = Network::up(1);
+    let keys: [&[u8]; 7] = [b"\0", b"\x1b\n", b"$x \"y\"", b"-a", b"hex:ff", b"it's", b"\xff\xfe"];
+    let numbers: Vec<String> = (0..keys.len()).map(|number| number.to_string()).collect();
+    for (key, number) in keys.iter().zip(&numbers) {
+        put(&network, key, number);
+    }
+    let last = b"\xff\xff";
+    let expected = [numbers, vec!["old".to_owned()]].concat();
+    for command in [
+        "scan --limit 1",
+        "scan --limit 5 --hex",
+        "scan --limit 4 --proof --max-age 1h",
+    ] {
+        put(&network, last, "old");
+        let change = || {
+            let words = ["tx", "put", "--hex", "ffff", "00", "--wait", "certified"];
+            network.quipu(&words).expect(0);
+        };
+        assert_eq!(follow(&network, command, change), expected, "{command}");
+    }
+
+    put(&network, b"it's", "second");
+    let history = follow(&network, "history \"it's\" --limit 1", || {
+        drop(put(&network, b"it's", "late"))
+    });
+    assert_eq!(history, ["5", "second"]);
+}
+
+#[test]
+fn http_pages_keep_their_height_on_other_nodes_and_a_lagging_node_does_not_cut_them_short() {
+    let network = Network::up(3);
+    let nodes = network.status();
+    put(&network, b"a", "1");
+    network.quipu(&["network", "stop", "node3"]).expect(0);
+    for (key, value) in [(b"a", "2"), (b"a", "3"), (b"b", "old"), (b"c", "same")] {
+        put(&network, key, value);
+    }
+    let routes = ["/v1/state/default?limit=1", "/v1/history/default/a?limit=1"];
+    let [scan, history] = routes.map(|route| get(&nodes[0], route, 200));
+    put(&network, b"a", "4");
+    put(&network, b"b", "new");
+    put(&network, b"bb", "new");
+
+    let rest = |route: &str, first: &Value| {
+        let (mut page, mut found) = (first.clone(), Vec::new());
+        while let Some(next) = page["next"].as_str() {
+            page = get(&nodes[1], &format!("{route}&after={next}"), 200);
+            assert_eq!(page["height"], first["height"]);
+            found.extend(values(&page));
+        }
+        found
+    };
+    assert_eq!(rest(routes[0], &scan), ["old", "same"]);
+    assert_eq!(rest(routes[1], &history), ["2", "3"]);
+
+    // The node that missed those blocks is the only one left.
+    network.down();
+    network.quipu(&["network", "start", "node3"]).expect(0);
+    let height = text(&history["height"]);
+    let after = text(&history["next"]);
+    let paths = [
+        format!("{}&consistency=local&after={}", routes[0], text(&scan["next"])),
+        format!("{}&consistency=local&after={after}", routes[1]),
+        format!("/v1/blocks?before={height}"),
+    ];
+    std::thread::scope(|scope| {
+        for path in &paths {
+            scope.spawn(|| assert_eq!(get(&nodes[2], path, 503)["code"], "no_leader"));
+        }
+        let version = after.split('-').next().unwrap();
+        let local = ["--consistency", "local", "--timeout", "2s"];
+        let words = [&["history", "a", "--after", version, "--at", &height], &local[..]].concat();
+        network.quipu(&words).expect(5);
+    });
+}
+
+#[test]
+fn a_quiet_network_certifies_a_fresh_block_on_request_and_only_then() {
+    let network = Network::up(3);
+    let node = &network.status()[0];
+    let written = network.quipu(&["tx", "put", "k", "v", "--wait", "certified"]);
+    let id = text(&written.expect(0).json()["id"]);
+    let latest = || get(node, "/v1/blocks/latest", 200);
+    let height = |block: &Value| text(&block["height"]).parse::<u64>().unwrap();
+    let proof = ["get", "k", "--proof", "--timeout", "60s", "--max-age"];
+    let receipt = ["receipt", "get", &id, "--timeout", "60s", "--max-age"];
+
+    for command in [proof, receipt] {
+        let certified = |max_age| {
+            let proven = network.quipu(&[&command[..], &[max_age]].concat()).expect(0).json();
+            height(&proven.get("proof").unwrap_or(&proven)["certified"])
+        };
+        let before = certified("1h");
+        std::thread::sleep(Duration::from_millis(1100));
+        let quiet = latest();
+        certified("1h");
+        assert_eq!(latest(), quiet, "a block that is fresh enough is reused");
+        assert!(certified("1s") > before);
+    }
+
+    let routes = [
+        ("proof", "/v1/proof/default/k".to_owned()),
+        ("receipt", format!("/v1/transactions/{id}/receipt")),
+    ];
+    for (kind, route) in routes {
+        get_bytes(node, &format!("{route}?max_age=3600"), 200);
+        let before = height(&latest());
+        std::fs::write(network.path(kind), get_bytes(node, &format!("{route}?max_age=0"), 200)).unwrap();
+        let proven = network.quipu(&[kind, "verify", kind, "--genesis", "genesis.toml"]);
+        assert!(height(&proven.expect(0).json()["certified"]) > before, "{kind}");
+    }
+    get(node, "/v1/proof/default/k?max_age=1&at=1", 400);
+}
+
+#[test]
+fn an_event_says_whether_its_transaction_is_certified() {
+    let network = Network::up(1);
+    let node = &network.status()[0];
+    let id = text(&put(&network, b"k", "v")["id"]);
+    get(node, &format!("/v1/transactions/{id}?wait=certified"), 200);
+    let (_, events) = request(node, "/v1/events?from=0&only=transactions");
+    let mut lines = events.lines().map(Result::unwrap);
+    let data = lines.find_map(|line| line.strip_prefix("data: ").map(str::to_owned));
+    let event: Value = serde_json::from_str(&data.unwrap()).unwrap();
+    assert_eq!(event["certified"], true, "{event}");
+}
