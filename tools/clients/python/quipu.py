@@ -14,16 +14,20 @@ bytes and the rules of the ledger. (Here that is a link to `tools/verifiers/veri
 elsewhere.)
 """
 
+import contextlib
 import http.client
 import json
 import os
 import re
 import secrets
+import socket
 import ssl
 import time
 import urllib.error
 import urllib.parse
 import urllib.request
+from collections.abc import Iterator
+from typing import Any
 
 import verify
 from cryptography.hazmat.primitives import serialization
@@ -33,6 +37,10 @@ from verify import Wrong  # what `verify_receipt` raises: the text says why
 LONGEST_ANSWER = 2**26  # bytes; nodes send less
 LONGEST_EVENT = 2**22
 PATIENCE = 30  # seconds that `Client` goes on trying
+CONNECT_TIMEOUT = 5  # seconds for each address of a node
+PROBE_TIMEOUT = 2  # seconds that `Client.sign` waits for a node to report the network's lifetime limit
+KEEP_ALIVE = 15  # seconds between the messages of a quiet event stream
+LIFETIME = 60  # seconds
 
 
 class Refused(Exception):
@@ -64,6 +72,17 @@ class Unsettled(Exception):
         super().__init__("the fate of the transaction is not known yet; send the same signed bytes again")
 
 
+class CutOff(ConnectionError):
+    """A response is incomplete. The client treats this like any other broken connection."""
+
+    def __init__(self, url: str) -> None:
+        super().__init__(f"the answer from {url} is cut off, or is not from a Quipu node")
+
+
+class TooLong(ValueError):
+    """A response is longer than any that a node sends."""
+
+
 # --- Keys -----------------------------------------------------------------------------------------------------------
 
 
@@ -83,10 +102,13 @@ def write_key(path, key):
 def read_key(path, passphrase=None):
     """The key in a file of `quipu key generate`, or of openssl."""
     with open(path, "rb") as file:
-        if os.name == "posix" and os.fstat(file.fileno()).st_mode & 0o077:
+        # The group may read it, as in a secret that Kubernetes mounts.
+        if os.name == "posix" and os.fstat(file.fileno()).st_mode & 0o037:
             raise PermissionError(f"others than its owner have access to {path}; run: chmod 600 {path}")
         pem = file.read(2**14)
-    key = serialization.load_pem_private_key(pem, as_bytes(passphrase) if passphrase else None)
+    if b"BEGIN OPENSSH PRIVATE KEY" in pem:
+        raise ValueError(f"{path} is in OpenSSH format, not PKCS#8; create a key with: quipu key generate FILE")
+    key = serialization.load_pem_private_key(pem, as_bytes(passphrase, "a passphrase") if passphrase else None)
     if not isinstance(key, Ed25519PrivateKey):
         raise ValueError(f"{path} has a key of another kind than Ed25519")
     return key
@@ -104,34 +126,49 @@ def public_bytes(key):
 # --- Transactions ---------------------------------------------------------------------------------------------------
 
 
-def as_bytes(data):
-    return data.encode() if isinstance(data, str) else bytes(data)
+def as_bytes(data: str | bytes, what: str = "a key") -> bytes:
+    if isinstance(data, str):
+        return data.encode()
+    # `bytes()` alone would turn the number 100 into 100 NUL bytes, and a list or an empty dict into bytes too.
+    if isinstance(data, bytes | bytearray | memoryview) or hasattr(data, "__bytes__"):
+        return bytes(data)
+    raise TypeError(f"{what} must be str or bytes, not {type(data).__name__}; use str(), json.dumps() or bytes()")
+
+
+def checked_namespace(namespace: str) -> str:
+    if not isinstance(namespace, str):
+        raise TypeError(f"a namespace must be str, not {type(namespace).__name__}")
+    return namespace
 
 
 def put(key, value, namespace="default"):
-    return "put", (namespace, as_bytes(key), as_bytes(value))
+    return "put", (checked_namespace(namespace), as_bytes(key), as_bytes(value, "a value"))
 
 
 def delete(key, namespace="default"):
-    return "delete", (namespace, as_bytes(key))
+    return "delete", (checked_namespace(namespace), as_bytes(key))
 
 
 def require(key, condition, namespace="default"):
     """The transaction has an effect only if `condition` holds: `"absent"`, `"present"`, `{"value": ...}`, or
     `{"version": ...}` with the version that a read has shown."""
-    if condition in ("absent", "present"):
-        return "require", (namespace, as_bytes(key), (condition, None))
-    [(kind, wanted)] = condition.items()
-    if kind == "version":
-        wanted = int(wanted["height"]), int(wanted["position"])
-    return "require", (namespace, as_bytes(key), (kind, as_bytes(wanted) if kind == "value" else wanted))
+    match condition:
+        case "absent" | "present":
+            encoded = condition, None
+        case {"value": value} if len(condition) == 1:
+            encoded = "value", as_bytes(value, "a value")
+        case {"version": {"height": height, "position": position}} if len(condition) == 1:
+            encoded = "version", (int(height), int(position))
+        case _:
+            raise ValueError('a condition must be "absent", "present", {"value": ...} or {"version": entry["version"]}')
+    return "require", (checked_namespace(namespace), as_bytes(key), encoded)
 
 
 def sign(network, key, operations, *, memo=b"", expires_at, nonce=None):
     """The bytes of a signed transaction. `network` is the id of the network; `expires_at` are ms since 1970."""
-    nonce = secrets.token_bytes(16) if nonce is None else nonce
+    nonce = secrets.token_bytes(16) if nonce is None else as_bytes(nonce, "a nonce")
     sender = public_bytes(key)
-    fields = 1, bytes.fromhex(network), sender, nonce, expires_at, list(operations), as_bytes(memo)
+    fields = 1, bytes.fromhex(network), sender, nonce, expires_at, list(operations), as_bytes(memo, "a memo")
     body = verify.encode(verify.TransactionBody, fields)
     verify.decode(verify.TransactionBody, body, 262_144 - 64)  # a node would refuse what is beyond the limits
     return body + key.sign(verify.H("transaction", body))
@@ -163,78 +200,135 @@ def in_url(part):
     return urllib.parse.quote(as_bytes(part), safe="")
 
 
+def base_url(node: str) -> str:
+    """Checks the URL of a node, and returns it without trailing slashes."""
+    with contextlib.suppress(ValueError):  # raised for an invalid port or IPv6 address
+        if isinstance(node, str) and re.fullmatch(r"(?i)https?://[^\s/@?#]+(/[^\s?#]*)?", node):
+            url = urllib.parse.urlsplit(node)
+            if url.hostname and url.port != 0:
+                return node.rstrip("/")
+    examples = "http://127.0.0.1:27500, http://[::1]:27500 or https://example.org/quipu"
+    raise ValueError(f"{node!r} is not the URL of a node; write it like {examples}")
+
+
+class Connector:
+    """Makes a urllib handler give up soon on each address of a name, and name the host if DNS fails."""
+
+    def do_open(self, http_class: type, request: urllib.request.Request, **options: Any) -> http.client.HTTPResponse:
+        class Connection(http_class):
+            def connect(self) -> None:
+                timeout, self.timeout = self.timeout, min(self.timeout, CONNECT_TIMEOUT)
+                try:
+                    super().connect()
+                except socket.gaierror as error:
+                    text = f"the DNS lookup of {self.host} failed ({error.strerror}); check the name and the resolver"
+                    raise socket.gaierror(error.errno, text) from None
+                self.sock.settimeout(timeout)
+
+        return super().do_open(Connection, request, **options)
+
+
+class HTTPHandler(Connector, urllib.request.HTTPHandler):
+    pass
+
+
+class HTTPSHandler(Connector, urllib.request.HTTPSHandler):
+    pass
+
+
 class Client:
     """Speaks to nodes of one network, by their URLs. Reads are linearizable, whichever node answers.
 
     `network` is the id that the network must have; without it, the word of the first node is taken. `token` is for
     nodes that demand one, `ca` a file with the certificates that HTTPS is checked with, other than those of the
-    system."""
+    system. `timeout` is how many seconds a node may send nothing before the next one is tried."""
 
-    def __init__(self, *nodes, key=None, network=None, token=None, ca=None):
+    def __init__(self, *nodes, key=None, network=None, token=None, ca=None, timeout: float = 20):
         if not nodes:
             raise ValueError("a client needs the URL of a node, like http://127.0.0.1:27500")
-        self.nodes, self.key = [node.rstrip("/") for node in nodes], key
+        self.nodes, self.key = [base_url(node) for node in nodes], key
         self.headers = {"Authorization": f"Bearer {token}"} if token else {}
         self.tls = ssl.create_default_context(cafile=ca)
-        self.id = network
+        self.id, self.timeout = network, timeout
+        self.lifetime: float | None = None  # the default, once the network's limit has been requested
 
     def network(self):
         """Who takes part: organisations, nodes, members, namespaces."""
-        return self.ask("/v1/network")
+        network = self.ask("/v1/network")
+        self.lifetime = default_lifetime(network)
+        return network
 
     def network_id(self):
         if self.id is None:
             self.id = self.network()["network"]
         return self.id
 
-    def sign(self, *operations, memo=b"", lifetime=60):
-        """A signed transaction, which can be sent for `lifetime` seconds."""
+    def sign(self, *operations, memo=b"", lifetime: float | None = None):
+        """A signed transaction, which can be sent for `lifetime` seconds. The default is a minute, or half the
+        network's limit if that is less. This works offline if the client was given the network's id."""
         if self.key is None:
             raise ValueError("to sign, a client needs a key: Client(..., key=quipu.read_key(FILE))")
+        network = self.network_id()
+        if lifetime is None:
+            lifetime = self.lifetime = self.lifetime or self.probe_lifetime()
         expires_at = int((time.time() + lifetime) * 1000)
-        return sign(self.network_id(), self.key, operations, memo=memo, expires_at=expires_at)
+        return sign(network, self.key, operations, memo=memo, expires_at=expires_at)
 
-    def submit(self, *operations, memo=b"", lifetime=60, wait="committed"):
+    def submit(self, *operations, memo=b"", lifetime: float | None = None, wait="committed"):
         """Signs and sends."""
-        return self.send(self.sign(*operations, memo=memo, lifetime=lifetime), wait)
+        if lifetime is not None or self.key is None:
+            return self.send(self.sign(*operations, memo=memo, lifetime=lifetime), wait)
+        self.network_id()
+        lifetime = self.lifetime or LIFETIME
+        try:
+            return self.send(self.sign(*operations, memo=memo, lifetime=lifetime), wait)
+        except Refused as refused:
+            if refused.code != "expiry_too_far" or default_lifetime(self.network()) >= lifetime:
+                raise
+        # `Refused` means that no node has accepted the first transaction, so a second one cannot write twice.
+        return self.send(self.sign(*operations, memo=memo), wait)
 
     def send(self, signed, wait="committed"):
         """Brings a signed transaction to the network and answers where it stands. With `wait="certified"`, a majority
         has signed by then that it stored it. To send one again is safe: it has an effect at most once."""
+        if not isinstance(signed, bytes | bytearray | memoryview):
+            raise TypeError(f"a signed transaction must be the bytes from sign(), not {type(signed).__name__}")
         deadline = time.monotonic() + PATIENCE
         has_arrived = False
         while True:
             answer = self.ask("/v1/transactions", signed, has_arrived=has_arrived, wait=wait, timeout=10)
-            if answer["id"] != transaction_id(signed):
+            if answer.get("id") != transaction_id(signed):
                 raise Unsettled(signed)  # the node speaks of another one
             has_arrived = True
-            if answer["status"] == "failed":
+            if answer.get("status") == "failed":
                 raise Failed(answer)
-            if answer["status"] != "pending" and (wait != "certified" or answer["certified"]) or wait == "none":
+            if answer.get("status") == "applied" and (wait != "certified" or answer.get("certified")) or wait == "none":
                 return answer
             if time.monotonic() > deadline:
                 raise Unsettled(signed)
 
     def transaction(self, id):
         """None if the chain has none of that id."""
-        return self.find(f"/v1/transactions/{id}")
+        return self.find(f"/v1/transactions/{in_url(str(id))}")
 
-    def receipt(self, id):
+    def receipt(self, id, max_age: float | None = None):
         """The proof that the transaction stands in the chain, to keep or to hand to others. It is there a moment after
-        a majority has signed; this waits for it."""
-        return self.ask(f"/v1/transactions/{id}/receipt", raw=True)
+        a majority has signed; this waits for it. With `max_age`, its certified block is at most that many seconds old
+        by the node's clock; a quiet network adds a block for it."""
+        max_age = None if max_age is None else int(max_age)
+        return self.ask(f"/v1/transactions/{in_url(str(id))}/receipt", raw=True, max_age=max_age)
 
     def get(self, key, namespace="default", at=None):
         """The value of a key and its version, now or after the block of height `at`; None if it has none."""
-        return self.find(f"/v1/state/{namespace}/{in_url(key)}", at=at)
+        return self.find(f"/v1/state/{in_url(checked_namespace(namespace))}/{in_url(key)}", at=at)
 
     def scan(self, prefix="", namespace="default", at=None):
-        """All keys that begin with `prefix`, in order, with their values, now or after the block of height `at`."""
-        return self.pages(f"/v1/state/{namespace}", prefix=as_bytes(prefix), at=at)
+        """All keys that begin with `prefix`, in order, with their values, all at one height: `at`, or the latest."""
+        return self.pages(f"/v1/state/{in_url(checked_namespace(namespace))}", prefix=as_bytes(prefix), at=at)
 
     def history(self, key, namespace="default"):
         """Each value that the key has had, the oldest first."""
-        return self.pages(f"/v1/history/{namespace}/{in_url(key)}")
+        return self.history_pages(f"/v1/history/{in_url(checked_namespace(namespace))}/{in_url(key)}")
 
     def watch(self, since=None, namespace=None, member=None):
         """Yields what happens, without end: `("transaction", {...})` for those of the namespace or member, and after
@@ -242,20 +336,28 @@ class Client:
         connection ends, it goes on with another, without loss or duplicate."""
         last = None
         untrusted = set()
+        lacking: set[str] = set()
         while True:
+            node = self.nodes[0]
             headers = {"Accept": "text/event-stream"} | ({"Last-Event-ID": last} if last else {})
             query = {"from": None if last else since, "namespace": namespace, "member": member}
             try:
-                with self.open("/v1/events", query, None, headers) as stream:
+                with self.open("/v1/events", query, None, headers, self.timeout + KEEP_ALIVE) as stream:
                     for fields in read_events(stream):
-                        last = fields.get("id", last)
+                        if fields.get("id", last) != last:
+                            last = fields["id"]
+                            lacking.clear()
                         if "data" in fields:
                             yield fields["event"], read_json(fields["data"])
             except (OSError, http.client.HTTPException) as error:
                 if self.trusts_none(untrusted, error):
                     raise
-                self.next_node()
-                time.sleep(0.5)
+            except Refused as refused:
+                lacking.add(node)
+                if refused.code != "not_known_here" or (lacking | untrusted).issuperset(self.nodes):
+                    raise
+            self.next_node()
+            time.sleep(0.5)
 
     # What the methods above are made of.
 
@@ -267,14 +369,42 @@ class Client:
                 return None
             raise
 
+    def probe_lifetime(self) -> float:
+        """Asks each node once for the default lifetime, without insisting on an answer."""
+        for _ in range(len(self.nodes)):
+            try:
+                with self.open("/v1/network", {}, None, {}, PROBE_TIMEOUT) as answer:
+                    return default_lifetime(read_answer(answer, raw=False))
+            except (Refused, OSError, http.client.HTTPException):
+                self.next_node()
+        return LIFETIME
+
     def pages(self, path, **query):
-        after = None
+        page = self.ask(path, **query)
         while True:
-            page = self.ask(path, after=after, **query)
             yield from page["entries"]
-            after = page["next"]
-            if after is None:
+            if page["next"] is None:
                 return
+            after, height = page["next"], page["height"]
+            page = self.ask(path, after=after, **query)
+            if page["height"] != height:  # the cursors of older nodes do not carry the height
+                query["at"] = height
+                page = self.ask(path, after=after, **query)
+            if page["height"] != height:
+                raise ValueError(f"a scan at height {height} got a page of height {page['height']}")
+
+    def history_pages(self, path: str) -> Iterator[dict[str, Any]]:
+        page = self.ask(path)
+        height = int(page["height"])
+        while True:
+            # Older nodes add the versions that were written since the first page.
+            entries = [entry for entry in page["entries"] if int(entry["version"]["height"]) <= height]
+            yield from entries
+            if page["next"] is None or len(entries) < len(page["entries"]):
+                return
+            page = self.ask(path, after=page["next"])
+            if int(page["height"]) < height:
+                raise ValueError(f"a history at height {height} got a page of height {page['height']}")
 
     def ask(self, path, body=None, *, raw=False, has_arrived=False, **query):
         """Every request may be made again, so each is, where a node does not answer or has too much to do. Where one
@@ -283,39 +413,41 @@ class Client:
         Once a transaction, `body`, may have arrived, no error says that it did not: it ends as `Unsettled`."""
         accept = "application/octet-stream" if raw else "application/json"
         deadline = time.monotonic() + PATIENCE
-        lacking = 0
+        lacking = attempts = 0
         untrusted = set()
         while True:
+            attempts += 1
             try:
                 with self.open(path, query, body, {"Accept": accept}) as answer:
-                    data = answer.read(LONGEST_ANSWER + 1)
-                if len(data) > LONGEST_ANSWER:
-                    raise ValueError(f"the answer to {path} is longer than {LONGEST_ANSWER} bytes")
-                return data if raw else read_json(data)
-            except (Refused, OSError, http.client.HTTPException) as error:
+                    return read_answer(answer, raw)
+            except (Refused, OSError, http.client.HTTPException, TooLong) as error:
                 has_arrived = has_arrived or may_have_arrived(error)
                 is_lacking = isinstance(error, Refused) and error.code == "not_known_here"
                 lacking += is_lacking
                 is_refused = isinstance(error, Refused) and not isinstance(error, Busy)
-                is_final = self.trusts_none(untrusted, error) or is_refused
-                if lacking == len(self.nodes) if is_lacking else is_final or time.monotonic() > deadline:
+                is_final = self.trusts_none(untrusted, error) or is_refused or isinstance(error, TooLong)
+                # Silent nodes can use up the time. Every node still gets one attempt.
+                is_over = time.monotonic() > deadline and attempts >= len(self.nodes)
+                if lacking == len(self.nodes) if is_lacking else is_final or is_over:
                     if body is not None and has_arrived:
                         raise Unsettled(body) from error
                     raise
             self.next_node()
             time.sleep(0 if is_lacking else 0.5)
 
-    def open(self, path, query, body, headers):
+    def open(self, path, query, body, headers, timeout: float | None = None):
         query = urllib.parse.urlencode({name: value for name, value in query.items() if value is not None})
         url = self.nodes[0] + path + (f"?{query}" if query else "")
         kind = {} if body is None else {"Content-Type": "application/octet-stream"}
         request = urllib.request.Request(url, body, self.headers | headers | kind)
+        opener = urllib.request.build_opener(HTTPHandler(), HTTPSHandler(context=self.tls))
         try:
-            return urllib.request.urlopen(request, timeout=PATIENCE + 15, context=self.tls)
+            # The timeout applies to each read, so a slow answer that keeps arriving is no error.
+            return opener.open(request, timeout=timeout or self.timeout)
         except urllib.error.HTTPError as error:
             with error:
                 kind = Busy if error.code in (409, 429, 502, 503, 504) else Refused
-                raise kind(error.code, read_problem(error.read(2**16))) from None
+                raise kind(error.code, read_problem(error)) from None
 
     def trusts_none(self, untrusted, error):
         """Takes note of a node whose certificate is not trusted: trying again mends none. Whether there is no other."""
@@ -334,10 +466,39 @@ def may_have_arrived(error):
     return not isinstance(error, urllib.error.URLError)  # which is raised before all is sent
 
 
-def read_problem(data):
+def default_lifetime(network: dict[str, Any]) -> float:
+    """A minute, or half the network's limit if that is less. Older nodes do not report the limit."""
+    limit = network.get("max_lifetime_ms")
+    return LIFETIME if limit is None else min(LIFETIME, int(limit) / 2000)
+
+
+def read_answer(answer: http.client.HTTPResponse, raw: bool) -> Any:
+    """Reads a whole response: a JSON object or, if `raw`, a receipt."""
+    data = answer.read(LONGEST_ANSWER + 1)
+    if len(data) > LONGEST_ANSWER:
+        raise TooLong(f"the answer from {answer.url} is longer than {LONGEST_ANSWER} bytes")
+    # With a size, `read` returns a short body without an error. `length` is what Content-Length still promises.
+    if answer.length:
+        raise CutOff(answer.url)
     try:
-        problem = json.loads(data)
-    except ValueError:
+        # Without Content-Length, only the content shows whether a proxy has passed on all of it.
+        if raw and answer.length is None:
+            verify.decode(verify.Receipt, data, LONGEST_ANSWER)
+        content = data if raw else read_json(data)
+    except (ValueError, TypeError, RecursionError, Wrong) as error:
+        raise CutOff(answer.url) from error
+    if not raw and not isinstance(content, dict):
+        raise CutOff(answer.url)
+    return content
+
+
+def read_problem(error: urllib.error.HTTPError) -> dict[str, Any]:
+    """A node describes its errors in JSON. A proxy may send anything."""
+    try:
+        problem = json.loads(error.read(2**16))
+    except (ValueError, RecursionError):
+        if "json" in error.headers.get("Content-Type", ""):
+            raise CutOff(error.url) from None
         problem = None
     return problem if isinstance(problem, dict) else {}
 
@@ -348,6 +509,8 @@ def read_events(stream):
     while line := stream.readline(LONGEST_EVENT):
         if len(line) == LONGEST_EVENT:
             raise ValueError(f"an event is longer than {LONGEST_EVENT} bytes")
+        if not line.endswith(b"\n"):
+            return  # the stream is cut off, perhaps inside a character
         if found := re.fullmatch("(id|event|data): ?(.*?)\r?\n", line.decode()):
             fields[found[1]] = found[2]
         elif not line.strip():

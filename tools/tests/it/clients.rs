@@ -1,5 +1,6 @@
 //! The clients in Python and TypeScript know all vectors of the ledger, and speak with a network that runs.
 
+use crate::organisations::Network;
 use crate::run::web::{Web, node_js_is_there, python_is_there};
 
 const TYPESCRIPT: &str = "clients/typescript";
@@ -8,10 +9,13 @@ const TYPESCRIPT: &str = "clients/typescript";
 fn clients_in_other_languages_sign_read_watch_and_verify() {
     let (python, node_js) = (python_is_there(), node_js_is_there(TYPESCRIPT));
     let web = Web::up();
+    let short_lifetime = Network::found_with(&["acme", "bank"], &["--max-lifetime", "10s"]);
+    short_lifetime.until(&["tx", "put", "ready", "yes"]);
+    let variables = [("QUIPU_SHORT_DIR", short_lifetime.dir.path())];
     if python {
-        web.run("clients/python", &["python3", "-B", "-m", "unittest", "-v"], &[]);
+        web.run("clients/python", &["python3", "-B", "-m", "unittest", "-v"], &variables);
     }
     if node_js {
-        web.run(TYPESCRIPT, &["npm", "test"], &[]);
+        web.run(TYPESCRIPT, &["npm", "test"], &variables);
     }
 }

@@ -5,8 +5,13 @@
 
 import { ed25519 } from "@noble/curves/ed25519.js";
 
-import { fromHex, toHex } from "./encoding.js";
+import { Wrong, fromHex, toHex } from "./encoding.js";
 import { type MembershipBlock, type Operation, hash, readGenesis, signTransaction } from "./ledger.js";
+import { checkedNamespace, toBytes } from "./operations.js";
+import { expectWholeReceipt } from "./receipt.js";
+import { baseUrl, neverConnected, readEvents, readWhole, reasonOf, request } from "./transport.js";
+
+export { put, remove, require } from "./operations.js";
 
 /** Keys, values and memos: text where they are UTF-8, else bytes. Either may be given. */
 export type Data = string | Uint8Array;
@@ -87,25 +92,39 @@ export interface Options {
   network?: string;
   /** For nodes that demand one. */
   token?: string;
+  /** How long a node may send nothing before the next one is tried; 20 seconds by default. */
+  timeoutMs?: number;
 }
 
 interface Signing {
   memo?: Data;
-  /** For how long the transaction can be sent; a minute by default. */
+  /** For how long the transaction can be sent. The default is a minute, or half the network's limit if less. */
   lifetimeMs?: number;
 }
 type Wait = "committed" | "certified" | "none";
 type Query = Record<string, string | undefined>;
+/** Decodes a response body. Throws if it is incomplete. */
+type Decode<T> = (body: Uint8Array, response: Response) => T;
 
-const LONGEST_ANSWER = 2 ** 26; // bytes; nodes send less
+interface Page<T> {
+  entries: T[];
+  next: string | null;
+  height: string;
+}
+
 const PATIENCE = 30_000; // ms that a client goes on trying
 const PAUSE = 500;
+const LIFETIME_MS = 60_000;
+/** A quiet event stream sends something this often. */
+const KEEP_ALIVE_MS = 15_000;
+/** How long `sign` waits for a node to report the network's lifetime limit. */
+const PROBE_MS = 2_000;
 
-const toBytes = (data: Data): Uint8Array => (typeof data === "string" ? new TextEncoder().encode(data) : data);
 const pause = () => new Promise((done) => setTimeout(done, PAUSE));
 
 /** Percent-encoded, any byte. */
 const inUrl = (data: Data): string => toHex(toBytes(data)).replace(/../g, "%$&");
+const namespaceInUrl = (namespace: string): string => encodeURIComponent(checkedNamespace(namespace));
 /** `fetch` drops a part of a path that is `.` or `..`, also where it is percent-encoded. */
 const isDropped = (key: Data): boolean => /^(%2e){1,2}$/.test(inUrl(key));
 
@@ -117,29 +136,10 @@ function readJson(json: string): any {
   });
 }
 
-// Operations.
-
-export function put(key: Data, value: Data, namespace = "default"): Operation {
-  return ["put", { namespace, key: toBytes(key), value: toBytes(value) }];
-}
-
-export function remove(key: Data, namespace = "default"): Operation {
-  return ["delete", { namespace, key: toBytes(key) }];
-}
-
-/** The transaction has an effect only if the condition holds. A `version` is one that a read has shown. */
-export function require(
-  key: Data,
-  condition: "absent" | "present" | { version: Version } | { value: Data },
-  namespace = "default",
-): Operation {
-  const of = (condition: Extract<Operation, ["require", unknown]>[1]["condition"]): Operation => {
-    return ["require", { namespace, key: toBytes(key), condition }];
-  };
-  if (typeof condition === "string") return of([condition, null]);
-  if ("value" in condition) return of(["value", toBytes(condition.value)]);
-  const { height, position } = condition.version;
-  return of(["version", { height: BigInt(height), position: Number(position) }]);
+function decodeObject(body: Uint8Array): any {
+  const answer = readJson(new TextDecoder().decode(body));
+  if (typeof answer !== "object" || answer === null) throw new Error("it is not a JSON object");
+  return answer;
 }
 
 /** Speaks to nodes of one network, by their URLs. Reads are linearizable, whichever node answers. */
@@ -147,11 +147,17 @@ export class Client {
   readonly #nodes: string[];
   readonly #key: Uint8Array | undefined;
   readonly #headers: Record<string, string>;
+  readonly #timeoutMs: number;
   #network: string | undefined;
+  /** The default lifetime of a transaction, once the network's limit has been requested. */
+  #lifetimeMs: number | undefined;
 
   /** Where one of several nodes does not answer, the next is asked. */
-  constructor(nodes: string | string[], { key, network, token }: Options = {}) {
-    this.#nodes = [nodes].flat().map((node) => node.replace(/\/$/, ""));
+  constructor(nodes: string | string[], { key, network, token, timeoutMs = 20_000 }: Options = {}) {
+    this.#nodes = [nodes].flat().map(baseUrl);
+    if (this.#nodes.length === 0) throw new TypeError("a client needs the URL of a node, like http://127.0.0.1:27500");
+    if (!(timeoutMs > 0 && timeoutMs <= 2 ** 30)) throw new RangeError("timeoutMs must be between 1 and 2 ** 30");
+    this.#timeoutMs = timeoutMs;
     this.#key = key;
     this.#network = network;
     this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
@@ -159,17 +165,38 @@ export class Client {
 
   /** Who takes part: organisations, nodes, members, namespaces. */
   async network(): Promise<{ network: string; name: string } & Record<string, unknown>> {
-    return this.#json("/v1/network");
+    const network = await this.#json("/v1/network");
+    this.#lifetimeMs = defaultLifetime(network);
+    return network;
   }
 
   /** Block 0, to verify receipts with. It is as good as the `network` that this client was given. */
   async genesis(): Promise<MembershipBlock> {
     const { network, name } = await this.network();
-    return readGenesis(this.#network ?? network, name, await this.#bytes("/v1/blocks/0"));
+    return this.#bytes("/v1/blocks/0", {}, (block) => readGenesis(this.#network ?? network, name, block));
   }
 
-  /** The bytes of a signed transaction. */
-  async sign(operations: Operation[], { memo = "", lifetimeMs = 60_000 }: Signing = {}): Promise<Uint8Array> {
+  /** The bytes of a signed transaction. This works offline if the client was given the network's id. */
+  async sign(operations: Operation[], options: Signing = {}): Promise<Uint8Array> {
+    if (options.lifetimeMs === undefined && this.#network !== undefined) this.#lifetimeMs ??= await this.#probe();
+    return this.#sign(operations, options);
+  }
+
+  /** Asks each node once for the default lifetime, without insisting on an answer. */
+  async #probe(): Promise<number> {
+    for (const node of this.#nodes) {
+      try {
+        const response = await this.#open(node, "/v1/network", {}, undefined, {}, PROBE_MS);
+        return defaultLifetime(decodeObject(await readWhole(response, PROBE_MS)));
+      } catch {
+        continue;
+      }
+    }
+    return LIFETIME_MS;
+  }
+
+  async #sign(operations: Operation[], { memo = "", lifetimeMs }: Signing): Promise<Uint8Array> {
+    if (lifetimeMs !== undefined && !Number.isFinite(lifetimeMs)) throw new TypeError("lifetimeMs must be a number");
     if (this.#key === undefined) throw new Error("to sign, a client needs a key: new Client(url, { key })");
     this.#network ??= (await this.network()).network;
     const body = {
@@ -177,9 +204,9 @@ export class Client {
       network: fromHex(this.#network),
       sender: ed25519.getPublicKey(this.#key),
       nonce: crypto.getRandomValues(new Uint8Array(16)),
-      expires_at: BigInt(Date.now() + lifetimeMs),
+      expires_at: BigInt(Date.now() + Math.floor(lifetimeMs ?? this.#lifetimeMs ?? LIFETIME_MS)),
       operations,
-      memo: toBytes(memo),
+      memo: toBytes(memo, "a memo"),
     };
     return signTransaction(body, this.#key);
   }
@@ -187,7 +214,17 @@ export class Client {
   /** Signs and sends. */
   async submit(operations: Operation | Operation[], options: Signing & { wait?: Wait } = {}): Promise<Result> {
     const several = typeof operations[0] === "string" ? [operations as Operation] : (operations as Operation[]);
-    return this.send(await this.sign(several, options), options.wait);
+    const signed = await this.#sign(several, options);
+    const lifetimeMs = this.#lifetimeMs ?? LIFETIME_MS;
+    try {
+      return await this.send(signed, options.wait);
+    } catch (error) {
+      const isTooLong = error instanceof Refused && error.code === "expiry_too_far";
+      if (!isTooLong || options.lifetimeMs !== undefined) throw error;
+      if (defaultLifetime(await this.network()) >= lifetimeMs) throw error;
+    }
+    // `Refused` means that no node has accepted the first transaction, so a second one cannot write twice.
+    return this.send(await this.#sign(several, options), options.wait);
   }
 
   /**
@@ -210,32 +247,38 @@ export class Client {
 
   /** Null if the chain has none of that id. */
   async transaction(id: string): Promise<(Result & Record<string, unknown>) | null> {
-    return this.#find(`/v1/transactions/${id}`);
+    return this.#find(`/v1/transactions/${encodeURIComponent(id)}`);
   }
 
-  /** For `verifyReceipt`, to keep or to hand to others. Waits until a majority has signed what came of it. */
-  async receipt(id: string): Promise<Uint8Array> {
-    return this.#bytes(`/v1/transactions/${id}/receipt`);
+  /**
+   * For `verifyReceipt`, to keep or to hand to others. Waits until a majority has signed what came of it. With
+   * `maxAgeMs`, its certified block is at most that old by the node's clock; a quiet network adds a block for it.
+   */
+  async receipt(id: string, { maxAgeMs }: { maxAgeMs?: number } = {}): Promise<Uint8Array> {
+    const query = { max_age: maxAgeMs === undefined ? undefined : String(Math.floor(maxAgeMs / 1000)) };
+    return this.#bytes(`/v1/transactions/${encodeURIComponent(id)}/receipt`, query, (receipt, { headers }) => {
+      if (!headers.has("Content-Length")) expectWholeReceipt(receipt);
+      return receipt;
+    });
   }
 
   /** The value of a key, now or after the block of a height; null if it has none. */
   async get(key: Data, { namespace = "default", at }: { namespace?: string; at?: string } = {}): Promise<Entry | null> {
-    if (!isDropped(key)) return this.#find(`/v1/state/${namespace}/${inUrl(key)}`, { at });
+    if (!isDropped(key)) return this.#find(`/v1/state/${namespaceInUrl(namespace)}/${inUrl(key)}`, { at });
     // Of all keys that begin so, it is the first.
-    const page = await this.#find(`/v1/state/${namespace}?prefix=${inUrl(key)}&limit=1`, { at });
+    const page = await this.#find(`/v1/state/${namespaceInUrl(namespace)}?prefix=${inUrl(key)}&limit=1`, { at });
     return page?.entries.find((entry: Entry) => inUrl(entry.key) === inUrl(key)) ?? null;
   }
 
-  /** All keys that begin with `prefix`, in order, with their values, now or after the block of a height. */
+  /** All keys that begin with `prefix`, in order, with their values, from the state at one height: `at`, or now. */
   scan(prefix: Data = "", { namespace = "default", at }: { namespace?: string; at?: string } = {}) {
-    const past = at === undefined ? "" : `&at=${at}`;
-    return this.#pages(`/v1/state/${namespace}?prefix=${inUrl(prefix)}${past}`) as AsyncGenerator<Entry>;
+    return this.#scanPages(`/v1/state/${namespaceInUrl(namespace)}?prefix=${inUrl(prefix)}`, at);
   }
 
   /** Each value that the key has had, the oldest first. Not for the keys `.` and `..`, which `fetch` cannot ask for. */
   history(key: Data, namespace = "default"): AsyncGenerator<Change> {
     if (isDropped(key)) throw new Error("`fetch` cannot ask for the history of this key; run: quipu history KEY");
-    return this.#pages(`/v1/history/${namespace}/${inUrl(key)}`);
+    return this.#historyPages(`/v1/history/${namespaceInUrl(namespace)}/${inUrl(key)}`);
   }
 
   /**
@@ -244,20 +287,26 @@ export class Client {
    */
   async *watch(filter: { from?: string; namespace?: string; member?: string } = {}): AsyncGenerator<Event> {
     const untrusted = new Set<string>();
+    const lacking = new Set<string>();
+    const timeoutMs = this.#timeoutMs + KEEP_ALIVE_MS;
     for (let last = ""; ;) {
       const node = this.#nodes[0]!;
-      const headers: Record<string, string> = last ? { "Last-Event-ID": last } : {};
+      const headers = { Accept: "text/event-stream", ...(last && { "Last-Event-ID": last }) };
       const query = last ? { ...filter, from: undefined } : filter;
       try {
-        const { body } = await this.#open("/v1/events", query, undefined, { Accept: "text/event-stream", ...headers });
-        for await (const fields of readEvents(body!)) {
+        const response = await this.#open(node, "/v1/events", query, undefined, headers, timeoutMs);
+        for await (const fields of readEvents(response, timeoutMs)) {
+          if (fields.id !== undefined && fields.id !== last) lacking.clear();
           last = fields.id ?? last;
           if (fields.data) yield { kind: fields.event as Event["kind"], data: readJson(fields.data) };
         }
       } catch (error) {
-        if (!isPassing(error) || this.#trustsNone(untrusted, node, error)) throw error;
+        if (error instanceof Refused && error.code === "not_known_here") {
+          lacking.add(node);
+          if (this.#nodes.every((node) => lacking.has(node) || untrusted.has(node))) throw error;
+        } else if (!isPassing(error) || this.#trustsNone(untrusted, node, error)) throw error;
       }
-      this.#nodes.push(this.#nodes.shift()!);
+      this.#leave(node);
       await pause();
     }
   }
@@ -271,21 +320,39 @@ export class Client {
     }
   }
 
-  async *#pages(path: string): AsyncGenerator<any> {
-    for (let after: string | undefined; ;) {
-      const { entries, next } = await this.#json(path, { after });
-      yield* entries;
-      if (next === null) return;
-      after = next;
+  async *#scanPages(path: string, at: string | undefined): AsyncGenerator<Entry> {
+    for (let page: Page<Entry> = await this.#json(path, { at }); ;) {
+      yield* page.entries;
+      if (page.next === null) return;
+      const { next: after, height } = page;
+      page = await this.#json(path, { after, at });
+      if (page.height === height) continue;
+      // The cursors of older nodes do not carry the height.
+      at = height;
+      page = await this.#json(path, { after, at });
+      if (page.height !== height) throw new Error(`a scan at height ${height} got a page of height ${page.height}`);
     }
   }
 
-  async #json(path: string, query: Query = {}, body?: Uint8Array, hasArrived = false): Promise<any> {
-    return readJson(new TextDecoder().decode(await this.#ask(path, query, body, "application/json", hasArrived)));
+  async *#historyPages(path: string): AsyncGenerator<Change> {
+    let page: Page<Change> = await this.#json(path);
+    const height = BigInt(page.height);
+    for (;;) {
+      // Older nodes add the versions that were written since the first page.
+      const entries = page.entries.filter(({ version }) => BigInt(version.height) <= height);
+      yield* entries;
+      if (page.next === null || entries.length < page.entries.length) return;
+      page = await this.#json(path, { after: page.next });
+      if (BigInt(page.height) < height) throw new Error(`a history at height ${height} got a page of ${page.height}`);
+    }
   }
 
-  #bytes(path: string): Promise<Uint8Array> {
-    return this.#ask(path, {}, undefined, "application/octet-stream");
+  #json(path: string, query: Query = {}, body?: Uint8Array, hasArrived = false): Promise<any> {
+    return this.#ask(path, query, body, "application/json", decodeObject, hasArrived);
+  }
+
+  #bytes<T>(path: string, query: Query, decode: Decode<T>): Promise<T> {
+    return this.#ask(path, query, undefined, "application/octet-stream", decode);
   }
 
   /**
@@ -294,32 +361,41 @@ export class Client {
    *
    * Once a transaction, `body`, may have arrived, no error says that it did not: it ends as `Unsettled`.
    */
-  async #ask(
+  async #ask<T>(
     path: string,
     query: Query,
     body: Uint8Array | undefined,
     accept: string,
+    decode: Decode<T>,
     hasArrived = false,
-  ): Promise<Uint8Array> {
+  ): Promise<T> {
     let lacking = 0;
     const untrusted = new Set<string>();
-    for (const deadline = Date.now() + PATIENCE; ;) {
+    for (let attempts = 1, deadline = Date.now() + PATIENCE; ; attempts += 1) {
       let isLacking = false;
       const node = this.#nodes[0]!;
       try {
-        return await readWhole(await this.#open(path, query, body, { Accept: accept }, PATIENCE + 15_000));
+        const response = await this.#open(node, path, query, body, { Accept: accept }, this.#timeoutMs);
+        return await readAnswer(response, this.#timeoutMs, decode);
       } catch (error) {
         hasArrived ||= mayHaveArrived(error);
         isLacking = error instanceof Refused && error.code === "not_known_here";
         if (isLacking) lacking += 1;
-        const isFinal = this.#trustsNone(untrusted, node, error) || !isPassing(error) || Date.now() > deadline;
+        // Silent nodes can use up the time. Every node still gets one attempt.
+        const isOver = Date.now() > deadline && attempts >= this.#nodes.length;
+        const isFinal = this.#trustsNone(untrusted, node, error) || !isPassing(error) || isOver;
         if (isLacking ? lacking === this.#nodes.length : isFinal) {
           throw body !== undefined && hasArrived ? new Unsettled(body, { cause: error }) : error;
         }
       }
-      this.#nodes.push(this.#nodes.shift()!);
+      this.#leave(node);
       if (!isLacking) await pause();
     }
+  }
+
+  /** Moves on to the next node, unless a concurrent request has done so already. */
+  #leave(node: string): void {
+    if (this.#nodes[0] === node) this.#nodes.push(this.#nodes.shift()!);
   }
 
   /** Takes note of a node whose certificate is not trusted: trying again mends none. Whether there is no other. */
@@ -328,20 +404,52 @@ export class Client {
     return this.#nodes.every((node) => untrusted.has(node));
   }
 
-  async #open(path: string, query: Query, body?: Uint8Array, headers = {}, timeout?: number): Promise<Response> {
+  async #open(
+    node: string,
+    path: string,
+    query: Query,
+    body: Uint8Array | undefined,
+    headers: Record<string, string>,
+    timeoutMs: number,
+  ): Promise<Response> {
     // Not by `URLSearchParams`: it makes other bytes of those in `path` that are no text.
     const given = Object.entries(query).flatMap(([name, value]) => {
       return value === undefined ? [] : [`${name}=${encodeURIComponent(value)}`];
     });
     const sign = given.length === 0 ? "" : path.includes("?") ? "&" : "?";
-    const response = await fetch(this.#nodes[0] + path + sign + given.join("&"), {
+    const init = {
       headers: { ...this.#headers, ...headers, ...(body && { "Content-Type": "application/octet-stream" }) },
       ...(body && { method: "POST", body: body as Uint8Array<ArrayBuffer> }),
-      ...(timeout && { signal: AbortSignal.timeout(timeout) }),
-    });
+    };
+    const response = await request(node, path + sign + given.join("&"), init, timeoutMs);
     if (response.ok) return response;
-    const problem = await response.json().catch(() => ({}));
-    throw new Refused(response.status, problem ?? {});
+    // A node describes its errors in JSON. A proxy may send anything.
+    const isJson = response.headers.get("Content-Type")?.includes("json");
+    const problem = await readAnswer(response, timeoutMs, (body) => {
+      try {
+        return decodeObject(body);
+      } catch (error) {
+        if (isJson) throw error;
+        return {};
+      }
+    });
+    throw new Refused(response.status, problem);
+  }
+}
+
+/** A minute, or half the network's limit if that is less. Older nodes do not report the limit. */
+function defaultLifetime(network: Record<string, unknown>): number {
+  return Math.min(LIFETIME_MS, Number(network.max_lifetime_ms) / 2 || LIFETIME_MS);
+}
+
+/** Reads and decodes a body. An undecodable body counts as a broken connection, so the request is repeated. */
+async function readAnswer<T>(response: Response, timeoutMs: number, decode: Decode<T>): Promise<T> {
+  const body = await readWhole(response, timeoutMs);
+  try {
+    return decode(body, response);
+  } catch (cause) {
+    if (cause instanceof Wrong && response.headers.has("Content-Length")) throw cause;
+    throw new TypeError(`the answer from ${response.url} is cut off, or is not from a Quipu node`, { cause });
   }
 }
 
@@ -352,11 +460,6 @@ function isPassing(error: unknown): boolean {
   return error instanceof TypeError || error instanceof DOMException;
 }
 
-/** Node.js says why there was no connection; browsers do not. */
-function reasonOf(error: unknown): string {
-  return ((error as Error).cause as { code?: string } | undefined)?.code ?? "";
-}
-
 function isUntrusted(error: unknown): boolean {
   return /CERT|UNABLE_TO_VERIFY/.test(reasonOf(error));
 }
@@ -364,43 +467,5 @@ function isUntrusted(error: unknown): boolean {
 /** Whether a node may have taken what was sent, though this came of it. */
 function mayHaveArrived(error: unknown): boolean {
   if (error instanceof Refused) return error.status >= 500 && error.code !== "busy";
-  const wasAway = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"].includes(reasonOf(error));
-  return !wasAway && !isUntrusted(error);
-}
-
-/** Not every browser can go through a stream by itself. */
-async function* chunksOf<T>(stream: ReadableStream<T> | null): AsyncGenerator<T> {
-  const reader = stream?.getReader();
-  try {
-    for (let read = await reader?.read(); read && !read.done; read = await reader?.read()) yield read.value;
-  } finally {
-    await reader?.cancel();
-  }
-}
-
-async function readWhole(response: Response): Promise<Uint8Array> {
-  const chunks = [];
-  let length = 0;
-  for await (const chunk of chunksOf(response.body)) {
-    length += chunk.length;
-    if (length > LONGEST_ANSWER) throw new Error(`the answer is longer than ${LONGEST_ANSWER} bytes`);
-    chunks.push(chunk);
-  }
-  return new Uint8Array(await new Blob(chunks).arrayBuffer());
-}
-
-/** Server-sent events, each as its fields. One without data says only where to go on. */
-async function* readEvents(stream: ReadableStream<Uint8Array>): AsyncGenerator<Record<string, string>> {
-  const decoder = new TextDecoder();
-  let rest = "";
-  for await (const chunk of chunksOf(stream)) {
-    const events = (rest + decoder.decode(chunk, { stream: true })).split(/\r?\n\r?\n/);
-    rest = events.pop()!;
-    if (rest.length > LONGEST_ANSWER) throw new Error(`an event is longer than ${LONGEST_ANSWER} bytes`);
-    for (const event of events) {
-      // `s`: U+2028 and U+2029 end no line here, and whoever writes a value can put them there.
-      const lines = event.split(/\r?\n/).map((line) => line.match(/^(\w+): ?(.*)$/s));
-      yield Object.fromEntries(lines.flatMap((found) => (found ? [[found[1], found[2]]] : [])));
-    }
-  }
+  return !neverConnected(error) && !isUntrusted(error);
 }

@@ -6,7 +6,7 @@ import { compare, joined, toHex } from "./encoding.js";
 
 /** What stands before the 32 secret bytes of an Ed25519 key, by RFC 8410. */
 const HEAD = Uint8Array.of(0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20);
-const FRAME = /^\s*-----BEGIN PRIVATE KEY-----([\sA-Za-z0-9+/=]*)-----END PRIVATE KEY-----\s*$/;
+const FRAME = /-----BEGIN PRIVATE KEY-----([\sA-Za-z0-9+/=]*)-----END PRIVATE KEY-----/;
 
 export function generateKey(): Uint8Array {
   return ed25519.utils.randomSecretKey();
@@ -27,6 +27,9 @@ export function writeKey(key: Uint8Array): string {
 export function readKey(pem: string): Uint8Array {
   if (pem.includes("BEGIN ENCRYPTED PRIVATE KEY")) {
     throw new Error("the key is under a passphrase; take it away: openssl pkcs8 -topk8 -nocrypt -in FILE -out NEW");
+  }
+  if (pem.includes("BEGIN OPENSSH PRIVATE KEY")) {
+    throw new Error("the key is in OpenSSH format, not PKCS#8; create one with: quipu key generate FILE");
   }
   const found = pem.match(FRAME);
   if (!found) throw new Error("this is no key file; one begins with -----BEGIN PRIVATE KEY-----");

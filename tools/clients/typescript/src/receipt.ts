@@ -96,6 +96,11 @@ const Receipt = structure({
 });
 type Receipt = Of<typeof Receipt>;
 
+/** Throws `Wrong` unless `data` is a complete receipt. Does not verify it. */
+export function expectWholeReceipt(data: Uint8Array): void {
+  decode(Receipt, data, 3 * 2 ** 20);
+}
+
 /** What a receipt proves: the transaction stands in the chain at this place, and this came of it. */
 export interface Proven {
   transaction: Transaction;

@@ -1,0 +1,102 @@
+/** HTTP for the client: node URLs, errors that name their cause, and time-outs that measure lack of progress. */
+
+/** The longest accepted response or event, in bytes. Nodes send less. */
+const LONGEST_ANSWER = 2 ** 26;
+const DNS_ERRORS = ["ENOTFOUND", "EAI_AGAIN", "EAI_FAIL", "EAI_NODATA"];
+
+/** Checks the URL of a node, and returns it without trailing slashes. In a browser, it may be a relative path. */
+export function baseUrl(node: string): string {
+  const isRelative = globalThis.location !== undefined && /^($|[./])/.test(node);
+  const isAbsolute = /^https?:\/\/[^/@]+(\/|$)/i.test(node) && URL.canParse(node);
+  if (typeof node !== "string" || !(isRelative || isAbsolute) || /[\s?#]/.test(node)) {
+    const examples = "http://127.0.0.1:27500, http://[::1]:27500 or https://example.org/quipu";
+    throw new TypeError(`'${node}' is not the URL of a node; write it like ${examples}`);
+  }
+  return node.replace(/\/+$/, "");
+}
+
+/** The system's error code for a failed `fetch`. Node.js has one, browsers do not. */
+export function reasonOf(error: unknown): string {
+  return ((error as Error).cause as { code?: string } | undefined)?.code ?? "";
+}
+
+/** Whether `fetch` failed before it had a connection. An `AggregateError` has one error for each address of a name. */
+export function neverConnected(error: unknown): boolean {
+  const cause = (error as Error).cause as { syscall?: string } | undefined;
+  const codes = [...DNS_ERRORS, "ECONNREFUSED", "UND_ERR_CONNECT_TIMEOUT"];
+  return cause instanceof AggregateError || cause?.syscall === "connect" || codes.includes(reasonOf(error));
+}
+
+async function within<T>(timeoutMs: number, work: Promise<T>): Promise<T> {
+  let timer: ReturnType<typeof setTimeout> | undefined;
+  const stalled = new Promise<never>((_, reject) => {
+    const fail = () => reject(new DOMException(`the node sent nothing for ${timeoutMs} ms`, "TimeoutError"));
+    timer = setTimeout(fail, timeoutMs);
+  });
+  try {
+    return await Promise.race([work, stalled]);
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+/** Like `fetch`, but waits at most `timeoutMs` for the response headers, and names the node in its errors. */
+export async function request(node: string, path: string, init: RequestInit, timeoutMs: number): Promise<Response> {
+  const controller = new AbortController();
+  try {
+    return await within(timeoutMs, fetch(node + path, { ...init, signal: controller.signal }));
+  } catch (error) {
+    controller.abort();
+    if (error instanceof TypeError) {
+      const reason = reasonOf(error);
+      error.message = DNS_ERRORS.includes(reason)
+        ? `the DNS lookup of ${new URL(node).hostname} failed (${reason}); check the name and the resolver`
+        : `no response from ${node}: ${reason || error.message}`;
+    }
+    throw error;
+  }
+}
+
+/** The body of a response. Only the time spent waiting for a chunk counts, so a slow link or consumer is no error. */
+async function* chunksOf(response: Response, timeoutMs: number): AsyncGenerator<Uint8Array> {
+  // Not every browser can iterate over a stream.
+  const reader = response.body?.getReader();
+  if (reader === undefined) return;
+  try {
+    for (;;) {
+      const { done, value } = await within(timeoutMs, reader.read());
+      if (done) return;
+      yield value;
+    }
+  } finally {
+    await reader.cancel();
+  }
+}
+
+/** Reads the whole body. `fetch` reports a body that is shorter than its Content-Length, but no other truncation. */
+export async function readWhole(response: Response, timeoutMs: number): Promise<Uint8Array> {
+  const chunks: Uint8Array<ArrayBuffer>[] = [];
+  let length = 0;
+  for await (const chunk of chunksOf(response, timeoutMs)) {
+    length += chunk.length;
+    if (length > LONGEST_ANSWER) throw new Error(`the answer is longer than ${LONGEST_ANSWER} bytes`);
+    chunks.push(chunk as Uint8Array<ArrayBuffer>);
+  }
+  return new Uint8Array(await new Blob(chunks).arrayBuffer());
+}
+
+/** The fields of each complete server-sent event. An event without data only advances the resume position. */
+export async function* readEvents(response: Response, timeoutMs: number): AsyncGenerator<Record<string, string>> {
+  const decoder = new TextDecoder();
+  let rest = "";
+  for await (const chunk of chunksOf(response, timeoutMs)) {
+    const events = (rest + decoder.decode(chunk, { stream: true })).split(/\r?\n\r?\n/);
+    rest = events.pop() ?? "";
+    if (rest.length > LONGEST_ANSWER) throw new Error(`an event is longer than ${LONGEST_ANSWER} bytes`);
+    for (const event of events) {
+      // The flag `s` lets the dot match U+2028 and U+2029, which a value may contain and which end no line here.
+      const lines = event.split(/\r?\n/).map((line) => line.match(/^(\w+): ?(.*)$/s));
+      yield Object.fromEntries(lines.flatMap((found) => (found ? [[found[1], found[2]]] : [])));
+    }
+  }
+}
