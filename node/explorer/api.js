@@ -7,6 +7,7 @@ export class Refused extends Error {
     this.status = status;
     this.code = problem.code;
     this.hint = problem.hint;
+    this.knownFrom = problem.known_from;
   }
 }
 
@@ -14,26 +15,75 @@ export class Refused extends Error {
 let ahead = 0;
 export const now = () => Date.now() + ahead;
 
+/** How long the node may send nothing before a request fails, in ms. */
+const STALL = 20_000;
+
+/**
+ * The URL of a route. It is relative to the page, which a proxy may serve under a sub-path.
+ * @param {string} path
+ * @returns {string}
+ */
+export const url = (path) => `.${path}`;
+
 async function ask(path, signal, accept) {
+  signal?.throwIfAborted();
+  const stalled = new AbortController();
+  const abort = () => stalled.abort();
+  let timer = setTimeout(abort, STALL);
+  signal?.addEventListener("abort", abort);
   let response;
+  const chunks = [];
   try {
-    response = await fetch(path, { signal, headers: { Accept: accept } });
+    response = await fetch(url(path), { signal: stalled.signal, headers: { Accept: accept } });
+    const date = Date.parse(response.headers.get("Date"));
+    if (Math.abs(date - now()) > 2000) ahead = date - Date.now();
+    for (const reader = response.body.getReader(); ;) {
+      clearTimeout(timer);
+      timer = setTimeout(abort, STALL);
+      const { done, value } = await reader.read();
+      if (done) break;
+      chunks.push(value);
+    }
   } catch (error) {
     if (signal?.aborted) throw error;
     throw new Refused(0, { detail: "The node does not answer.", hint: "It may have stopped. This page tries again." });
+  } finally {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", abort);
   }
-  const date = Date.parse(response.headers.get("Date"));
-  if (Math.abs(date - now()) > 2000) ahead = date - Date.now();
-  if (response.ok) return response;
-  throw new Refused(response.status, await response.json().catch(() => ({})));
+  const body = new Response(new Blob(chunks));
+  if (response.ok) return body;
+  throw new Refused(response.status, await body.json().catch(() => ({})));
 }
 
 export async function get(path, signal) {
-  return (await ask(path, signal, "application/json")).json();
+  return (await ask(path, signal, "application/json")).json().catch(() => {
+    throw new Refused(0, { detail: "The node's answer was cut off.", hint: "This page tries again." });
+  });
 }
 
 export async function bytes(path, signal) {
   return new Uint8Array(await (await ask(path, signal, "application/octet-stream")).arrayBuffer());
+}
+
+/**
+ * The first height from `first` on at which this node can start an event stream. A pruned node has only membership
+ * blocks below some height.
+ * @param {number} first
+ * @param {number} latest
+ * @param {AbortSignal} signal
+ * @returns {Promise<number>}
+ */
+export async function firstKept(first, latest, signal) {
+  try {
+    for (let height = first; height <= latest; height += 1) {
+      if ((await get(`/v1/blocks/${height}`, signal)).kind !== "membership") break;
+    }
+    return first;
+  } catch (error) {
+    if (error.knownFrom === undefined) throw error;
+    return Number(error.knownFrom);
+  }
 }
 
 /** Null where there is nothing of that name. That this node does not have it is an error: others may. */
@@ -65,7 +115,7 @@ export function watch(query, take, signal, state = () => {}, last = "") {
   const [height, position] = last.split(".");
   const from = last && { from: String(BigInt(height) + (position === undefined ? 1n : 0n)) };
   const isTold = (id) => position !== undefined && id.startsWith(`${height}.`) && Number(id.split(".")[1]) <= position;
-  const source = new EventSource(`/v1/events?${new URLSearchParams({ ...query, ...from })}`);
+  const source = new EventSource(url(`/v1/events?${new URLSearchParams({ ...query, ...from })}`));
   source.onopen = () => state(true);
   source.onerror = () => {
     state(false);

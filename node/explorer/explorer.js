@@ -3,7 +3,7 @@
  * own.
  */
 
-import { Refused, forget, get, network } from "./api.js";
+import { Refused, forget, get, network, url } from "./api.js";
 import { el, plain } from "./dom.js";
 import { showBlock, showBlocks } from "./blocks.js";
 import { showHome } from "./home.js";
@@ -60,7 +60,7 @@ async function show() {
   } catch (error) {
     if (signal.aborted) return;
     error.status === 401 ? place("Log in", login()) : place("Error", failure(error));
-    if (error.status === 0 || error.status === 503) setTimeout(() => signal.aborted || show(), 3000);
+    if ([0, 502, 503, 504].includes(error.status)) setTimeout(() => signal.aborted || show(), 3000);
   }
 }
 
@@ -98,7 +98,8 @@ function login() {
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
     const body = JSON.stringify({ token: token.value });
-    const answer = await fetch("/login", { method: "POST", headers: { "Content-Type": "application/json" }, body });
+    const headers = { "Content-Type": "application/json" };
+    const answer = await fetch(url("/login"), { method: "POST", headers, body });
     if (answer.ok) {
       localStorage.setItem("token", "kept");
       forget();
@@ -114,7 +115,7 @@ function login() {
 /** No script sees the cookie, so that there is one is written down beside it. */
 const leave = document.getElementById("leave");
 leave.addEventListener("click", async () => {
-  await fetch("/logout", { method: "POST" });
+  await fetch(url("/logout"), { method: "POST" });
   localStorage.removeItem("token");
   forget();
   start();

@@ -46,13 +46,14 @@ export async function showKeys(place, signal, namespace, prefix = "", at = "", a
     event.preventDefault();
     location.hash = `#/keys/${choice.value}/${encodeURIComponent(begin.value)}/${past.value}`;
   };
+  const none = prefix ? "No key begins so." : "Nothing has been written here yet.";
   form.addEventListener("submit", go);
   choice.addEventListener("change", go);
   place(
     "Keys",
     el("h1", {}, "Keys"),
     form,
-    keyTable(entries, prefix ? "No key begins so." : "Nothing has been written here yet."),
+    keyTable(entries, after || next !== null ? "No keys on this page." : none),
     el(
       "p",
       { class: "pages" },

@@ -1,6 +1,6 @@
 /** Who takes part: organisations with their members, single members with what they sent, and nodes. */
 
-import { get, network, to, watch } from "./api.js";
+import { firstKept, get, network, to, watch } from "./api.js";
 import { outcome } from "./blocks.js";
 import { data, el, facts, hash, number, plural, row, section, table, wholeHash } from "./dom.js";
 
@@ -77,7 +77,7 @@ export async function showMember(place, signal, key) {
   const role = member ? "Member" : node ? "Node" : organisation ? "Organisation" : "Unknown key";
   const sent = table(SENT, []);
   const note = el("p", { class: "quiet" });
-  const begin = Math.max(0, Number(height) - BACK);
+  const begin = await firstKept(Math.max(0, Number(height) - BACK), Number(height), signal);
   const rows = sent.querySelector("tbody");
   const say = () => {
     sent.hidden = rows.childElementCount === 0;

@@ -1,6 +1,6 @@
 /** One transaction: what it did, and the proof that it stands in its block, which this browser checks. */
 
-import { bytes, get, to } from "./api.js";
+import { bytes, get, to, url } from "./api.js";
 import { outcome, verdict } from "./blocks.js";
 import { data, el, facts, number, plural, section, wholeHash, wholeTime } from "./dom.js";
 import { blockHash, climb, fromHex, idOf, isSigned } from "./proof.js";
@@ -118,7 +118,7 @@ async function check(id, transaction, signal) {
       "p",
       { class: "quiet" },
       "What came of it and who has signed the block is proven by a ",
-      el("a", { href: `/v1/transactions/${id}/receipt`, download: `${id.slice(0, 8)}.receipt` }, "receipt"),
+      el("a", { href: url(`/v1/transactions/${id}/receipt`), download: `${id.slice(0, 8)}.receipt` }, "receipt"),
       ", which ",
       el("code", {}, "quipu receipt verify"),
       " checks without any node.",

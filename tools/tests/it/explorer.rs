@@ -21,5 +21,5 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
         ("QUIPU_CHROMIUM", chromium.as_path()),
         ("QUIPU_SCREENSHOTS", screenshots.as_path()),
     ];
-    web.run(TESTS, &["node", "--test"], &variables);
+    web.run(TESTS, &["node", "--test", "--test-concurrency=1"], &variables);
 }
