@@ -9,6 +9,7 @@ mod dial;
 mod known;
 mod link;
 mod node;
+mod paging;
 mod router;
 mod throttle;
 
@@ -32,6 +33,7 @@ use self::attempts::Attempts;
 use self::dial::Dialler;
 pub use self::known::KnownNetwork;
 use self::node::Node;
+pub use self::paging::{Listing, ReadError, ReadOptions};
 use self::router::{Router, Unanswered, after, come_back};
 use crate::client_protocol::{Answer, Call, CloseCode, Rejection};
 use crate::config::Contact;

@@ -31,6 +31,7 @@ mod export;
 mod membership;
 mod network;
 mod operator;
+mod reads;
 mod receipt;
 mod recovery;
 mod rejoin;
