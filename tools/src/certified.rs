@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TimeMs, TransactionId};
+use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::proof::ProofFault;
 use quipu_ledger::receipt::{Certified, Demands, ReceiptFault, Signer};
 use quipu_node::client_protocol::{Answer, Call};
@@ -89,6 +90,8 @@ pub(crate) async fn fetch_fresh<T>(
     let left = || wait.saturating_sub(begun.elapsed());
     // No block can be zero seconds old by the time it is verified.
     let can_refresh = max_age.is_some_and(|age| !age.is_zero());
+    // A sole voter dates the block by the time that is asked for, so ask for a recent one.
+    let recently = ago(Duration::from_millis(MAX_TIME_AHEAD_MS));
     let mut verdict = fetch(wait).await?;
     while let Err(ProofFault::Certification(ReceiptFault::TooOld { not_before, .. })) = verdict
         && can_refresh
@@ -97,7 +100,7 @@ pub(crate) async fn fetch_fresh<T>(
         // The leader adds a block to settle whether a transaction that expires at this time can still arrive.
         let lookup = Call::Lookup {
             id: TransactionId(Hash::ZERO),
-            expires_at: Some(not_before),
+            expires_at: Some(not_before.max(recently)),
         };
         let _next_fetch_shows_the_effect = session.call(lookup, left().min(REFRESH_WAIT)).await;
         tokio::time::sleep(PAUSE).await;

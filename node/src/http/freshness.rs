@@ -9,7 +9,6 @@ use super::Api;
 use super::asked::Asked;
 use super::problem::{NOT_CERTIFIED, Problem};
 use crate::client_protocol::{Answer, Call, Unavailable};
-use crate::clock;
 
 /// How long a request waits for a fresh certified block. The leader adds at most one such block a second.
 const WAIT: Duration = Duration::from_secs(5);
@@ -29,7 +28,8 @@ impl Api {
     /// Waits until the newest certified block is at most `max_age` seconds older than this request.
     pub(super) async fn await_fresh_block(&self, max_age: u32) -> Result<(), Problem> {
         let age_ms = u64::from(max_age).saturating_mul(1000);
-        let not_before = TimeMs(clock::wall().get().saturating_sub(age_ms));
+        let now = self.service.status.time();
+        let not_before = TimeMs(now.get().saturating_sub(age_ms));
         let begun = Instant::now();
         while self.service.look(|| self.service.store.certified_time())? < Some(not_before) {
             if begun.elapsed() >= WAIT {
@@ -39,7 +39,7 @@ impl Api {
             // The leader adds a block to settle whether a transaction that expires at this time can still arrive.
             let lookup = Call::Lookup {
                 id: TransactionId(Hash::ZERO),
-                expires_at: Some(not_before),
+                expires_at: Some(now),
             };
             match self.service.answer(lookup).await {
                 // A node that lacks old blocks says this when the block is there and only its certificate is missing.

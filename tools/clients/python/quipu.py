@@ -251,6 +251,7 @@ class Client:
         self.tls = ssl.create_default_context(cafile=ca)
         self.id, self.timeout = network, timeout
         self.lifetime: float | None = None  # the default, once the network's limit has been requested
+        self.chain_time: float = 0  # lifetimes count from here while the chain's time is ahead of the clock
 
     def network(self):
         """Who takes part: organisations, nodes, members, namespaces."""
@@ -271,22 +272,34 @@ class Client:
         network = self.network_id()
         if lifetime is None:
             lifetime = self.lifetime = self.lifetime or self.probe_lifetime()
-        expires_at = int((time.time() + lifetime) * 1000)
+        expires_at = int((max(time.time(), self.chain_time) + lifetime) * 1000)
         return sign(network, self.key, operations, memo=memo, expires_at=expires_at)
 
     def submit(self, *operations, memo=b"", lifetime: float | None = None, wait="committed"):
         """Signs and sends."""
-        if lifetime is not None or self.key is None:
-            return self.send(self.sign(*operations, memo=memo, lifetime=lifetime), wait)
-        self.network_id()
-        lifetime = self.lifetime or LIFETIME
+        if self.key is not None:
+            self.network_id()
+        first = (self.lifetime or LIFETIME) if lifetime is None else lifetime
         try:
-            return self.send(self.sign(*operations, memo=memo, lifetime=lifetime), wait)
+            return self.send(self.sign(*operations, memo=memo, lifetime=first), wait)
         except Refused as refused:
-            if refused.code != "expiry_too_far" or default_lifetime(self.network()) >= lifetime:
+            if refused.code == "expired":
+                is_fixed = self.follow_chain_time(first)
+            else:
+                is_too_long = refused.code == "expiry_too_far" and lifetime is None
+                is_fixed = is_too_long and default_lifetime(self.network()) < first
+            if not is_fixed:
                 raise
         # `Refused` means that no node has accepted the first transaction, so a second one cannot write twice.
-        return self.send(self.sign(*operations, memo=memo), wait)
+        return self.send(self.sign(*operations, memo=memo, lifetime=lifetime), wait)
+
+    def follow_chain_time(self, lifetime: float) -> bool:
+        """Returns whether the chain's time is more than `lifetime` ahead, and then counts lifetimes from it."""
+        chain_time = int(self.ask("/v1/blocks", limit=1)["blocks"][0]["time"]) / 1000
+        is_ahead = lifetime > 0 and chain_time >= time.time() + lifetime
+        if is_ahead:
+            self.chain_time = chain_time
+        return is_ahead
 
     def send(self, signed, wait="committed"):
         """Brings a signed transaction to the network and answers where it stands. With `wait="certified"`, a majority

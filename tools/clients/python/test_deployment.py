@@ -205,6 +205,16 @@ class Proxied(unittest.TestCase):
         quipu.verify_receipt(fresh, DIR / "genesis.toml")
 
 
+@unittest.skipUnless(NODE, "QUIPU_NODES names no network")
+class ChainAhead(unittest.TestCase):
+    def test_writes_go_through_while_the_chain_is_a_day_ahead_of_the_clock(self):
+        client = quipu.Client(NODE, key=quipu.read_key(DIR / "client.key"))
+        client.submit(quipu.put("py/ahead", "1"))
+        with mock.patch("time.time", return_value=time.time() - 86_400):
+            self.assertEqual(client.submit(quipu.put("py/ahead", "2"))["status"], "applied")
+        self.assertEqual([change["value"] for change in client.history("py/ahead")], ["1", "2"])
+
+
 @unittest.skipUnless(SHORT_DIR, "QUIPU_SHORT_DIR names no network")
 class ShortLifetime(unittest.TestCase):
     def test_the_default_lifetime_fits_the_network(self) -> None:

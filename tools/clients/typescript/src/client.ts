@@ -151,6 +151,8 @@ export class Client {
   #network: string | undefined;
   /** The default lifetime of a transaction, once the network's limit has been requested. */
   #lifetimeMs: number | undefined;
+  /** Lifetimes count from here while the chain's time is ahead of the clock. */
+  #chainTime = 0;
 
   /** Where one of several nodes does not answer, the next is asked. */
   constructor(nodes: string | string[], { key, network, token, timeoutMs = 20_000 }: Options = {}) {
@@ -204,7 +206,7 @@ export class Client {
       network: fromHex(this.#network),
       sender: ed25519.getPublicKey(this.#key),
       nonce: crypto.getRandomValues(new Uint8Array(16)),
-      expires_at: BigInt(Date.now() + Math.floor(lifetimeMs ?? this.#lifetimeMs ?? LIFETIME_MS)),
+      expires_at: BigInt(this.#now() + Math.floor(lifetimeMs ?? this.#lifetimeMs ?? LIFETIME_MS)),
       operations,
       memo: toBytes(memo, "a memo"),
     };
@@ -219,12 +221,28 @@ export class Client {
     try {
       return await this.send(signed, options.wait);
     } catch (error) {
-      const isTooLong = error instanceof Refused && error.code === "expiry_too_far";
-      if (!isTooLong || options.lifetimeMs !== undefined) throw error;
-      if (defaultLifetime(await this.network()) >= lifetimeMs) throw error;
+      if (!(error instanceof Refused)) throw error;
+      const isTooLong = error.code === "expiry_too_far" && options.lifetimeMs === undefined;
+      const isFixed =
+        error.code === "expired"
+          ? await this.#followChainTime(options.lifetimeMs ?? lifetimeMs)
+          : isTooLong && defaultLifetime(await this.network()) < lifetimeMs;
+      if (!isFixed) throw error;
     }
     // `Refused` means that no node has accepted the first transaction, so a second one cannot write twice.
     return this.send(await this.#sign(several, options), options.wait);
+  }
+
+  #now(): number {
+    return Math.max(Date.now(), this.#chainTime);
+  }
+
+  /** Returns whether the chain's time is more than `lifetimeMs` ahead, and then counts lifetimes from it. */
+  async #followChainTime(lifetimeMs: number): Promise<boolean> {
+    const chainTime = Number((await this.#json("/v1/blocks", { limit: "1" })).blocks[0].time);
+    const isAhead = lifetimeMs > 0 && chainTime >= Date.now() + lifetimeMs;
+    if (isAhead) this.#chainTime = chainTime;
+    return isAhead;
   }
 
   /**

@@ -199,3 +199,12 @@ test("the default lifetime fits the network", { skip: !QUIPU_SHORT_DIR }, async 
     await assert.rejects(client.submit(write, { lifetimeMs: 60_000 }), { code: "expiry_too_far" });
   }
 });
+
+test("writes go through while the chain is a day ahead of the clock", live, async (context) => {
+  const key = readKey(readFileSync(join(QUIPU_DIR, "client.key"), "utf8"));
+  const client = new Client(QUIPU_NODES.split(",")[0], { key });
+  await client.submit(put("ts/ahead", "1"));
+  const dayAgo = Date.now() - 86_400_000;
+  context.mock.method(Date, "now", () => dayAgo);
+  assert.equal((await client.submit(put("ts/ahead", "2"))).status, "applied");
+});
