@@ -33,6 +33,10 @@ pub trait Engine {
 
     /// A block that is still in memory.
     fn block(&self, height: Height) -> Option<&Self::Block>;
+
+    /// A hint that the link to `peer` is still transmitting earlier messages, so their answers are late and not lost.
+    /// It only postpones timeouts, and may be ignored.
+    fn link_is_busy(&mut self, _now: Tick, _peer: Slot) {}
 }
 
 /// Where the next block belongs.

@@ -122,6 +122,8 @@ pub struct Replica {
     /// Heights of the membership blocks in force at what is committed and at the tip, as last told.
     members_told: Option<(Height, Height)>,
     waiting: Waiting,
+    /// When the link to the leader was last transmitting a backlog.
+    leader_link_busy: Option<Tick>,
     /// Forwarded transactions for which there was no room, to be told to those who sent them.
     refusals: BTreeMap<(Slot, SessionId), Vec<TransactionId>>,
     reads: Reads,
@@ -176,6 +178,7 @@ impl Replica {
             certifying: Certifying::new(certificate),
             members_told: None,
             waiting: Waiting::default(),
+            leader_link_busy: None,
             refusals: BTreeMap::new(),
             reads: Reads::default(),
             stopping: false,
@@ -226,6 +229,14 @@ impl Replica {
             .at(self.agreement.executed())
             .copied()
             .unwrap_or_default()
+    }
+
+    /// Reports that the link to `peer` is still transmitting what was sent to it, so nothing is sent again yet.
+    pub fn link_is_busy(&mut self, now: Tick, peer: Slot) {
+        self.engine.link_is_busy(now, peer);
+        if self.leader == Some(peer) {
+            self.leader_link_busy = Some(now);
+        }
     }
 
     /// Takes one event.

@@ -37,6 +37,7 @@ use crate::limits::{ADMIT_AGAIN_MS, SUBMIT_WAIT, TICK_MS};
 use crate::log_writer::{Task, Write};
 use crate::members::{Place, Roll, Standing};
 use crate::network::Peers;
+use crate::network::backlog::SAMPLE_INTERVAL;
 use crate::passage::Passage;
 use crate::replica::{Action, Event, Moment, Origin, Replica, Ticket};
 use crate::reply::Reply;
@@ -90,6 +91,8 @@ pub struct Runner {
     turn: Instant,
     /// When transactions were last let in.
     took: Instant,
+    /// When the links were last checked for a backlog.
+    sampled: Instant,
     next_ticket: u64,
     /// Who waits for a transaction or for the begin of a change, the oldest first.
     submitters: BTreeMap<Ticket, Reply>,
@@ -132,6 +135,7 @@ impl Runner {
             passage: Passage::new(Arc::clone(&hands.stages)),
             turn: Instant::now(),
             took: Instant::now(),
+            sampled: Instant::now(),
             hands,
             next_ticket: 0,
             submitters: BTreeMap::new(),
@@ -163,6 +167,7 @@ impl Runner {
             let now = self.ticks.now();
             if now.0.saturating_sub(ticked.0) >= TICK_MS {
                 ticked = now;
+                self.sample_links();
                 self.tell(Event::Tick, &mut actions);
                 self.hands.roll.tick();
                 if std::mem::take(&mut self.begins_again) {
@@ -184,6 +189,16 @@ impl Runner {
             self.hands.stages.replica.served(self.turn, taken);
             if let Some(reason) = self.ended(now.0) {
                 return reason;
+            }
+        }
+    }
+
+    /// Tells the replica which peers have not answered only because their link is slow.
+    fn sample_links(&mut self) {
+        if self.turn.saturating_duration_since(self.sampled) >= SAMPLE_INTERVAL {
+            self.sampled = self.turn;
+            for peer in self.hands.peers.busy(self.turn) {
+                self.replica.link_is_busy(self.ticks.now(), peer);
             }
         }
     }

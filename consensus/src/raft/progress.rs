@@ -12,6 +12,9 @@ use quipu_crypto::id::{BlockId, Height};
 use crate::input::{FetchId, Tick};
 use crate::message::Report;
 
+/// See [`Progress::link_is_busy`]. A minute by default, in which the longest message crosses a link of 0.5 Mbit/s.
+const MAX_BUSY_STALLS: u64 = 20;
+
 /// A peer, seen by the leader.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
@@ -32,6 +35,8 @@ pub(crate) struct Progress {
     pub(crate) near_since: Option<Tick>,
     /// When `matched` last rose.
     advanced: Tick,
+    /// The first and the last time since then that its link was transmitting a backlog.
+    busy: Option<(Tick, Tick)>,
     /// When it last answered in this term.
     pub(crate) heard: Tick,
     /// The highest number of a contact that it echoed.
@@ -71,6 +76,7 @@ impl Progress {
             probed: None,
             near_since: None,
             advanced: now,
+            busy: None,
             heard: now,
             token: 0,
             told_commit: Height::ZERO,
@@ -85,9 +91,22 @@ impl Progress {
         self.matched.map_or(Height::ZERO, |id| id.height)
     }
 
-    /// Whether blocks get through to it: it has all up to `tip`, or has got further within `patience_ms`.
+    /// Whether blocks get through to it: it has all up to `tip`, or has got further within `patience_ms`, or its
+    /// link was transmitting within that time.
     pub(crate) fn gets_on(&self, tip: Height, now: Tick, patience_ms: u64) -> bool {
-        self.matched_height() >= tip || now.since(self.advanced) < patience_ms
+        let progressed = self.busy.map_or(self.advanced, |(_, last)| last);
+        self.matched_height() >= tip || now.since(progressed) < patience_ms
+    }
+
+    /// Its link is still transmitting, so nothing counts as lost or stalled yet. A peer that refuses the blocks keeps
+    /// the link busy too, so without an acknowledgement this works only for [`MAX_BUSY_STALLS`] times `stall_ms`.
+    pub(crate) fn link_is_busy(&mut self, now: Tick, stall_ms: u64) {
+        let first = self.busy.map_or(now, |(first, _)| first);
+        if now.since(first) < stall_ms.saturating_mul(MAX_BUSY_STALLS) {
+            self.busy = Some((first, now));
+            self.moved = now;
+            self.probed = self.probed.map(|_| now);
+        }
     }
 
     /// Notes whether it answers and lacks at most `near` of the blocks up to `tip`.
@@ -155,6 +174,7 @@ impl Progress {
             self.matched = Some(upto);
             self.moved = now;
             self.advanced = now;
+            self.busy = None;
         }
         while let Some((_, bytes)) = self.in_flight.front().copied().filter(|(last, _)| *last <= upto.height) {
             self.in_flight.pop_front();

@@ -44,6 +44,14 @@ impl<B: Block, R: Rules> Engine for Raft<B, R> {
         out.append(&mut self.effects);
     }
 
+    fn link_is_busy(&mut self, now: Tick, peer: Slot) {
+        if let Stage::Leader(lead) = &mut self.stage
+            && let Some(peer) = lead.progress.get_mut(&peer)
+        {
+            peer.link_is_busy(now, self.settings.stall_ms);
+        }
+    }
+
     fn status(&self) -> Status {
         Status {
             slot: self.slot,

@@ -6,6 +6,7 @@
 //! Leaves the meaning of frames to the replica, and of calls to the [`CallHandler`].
 
 mod accept;
+pub(crate) mod backlog;
 mod bulk;
 pub(crate) mod close;
 pub(crate) mod connect;

@@ -4,8 +4,9 @@
 //! because a peer dials only when it has none. Leaves driving a session to `session`.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use quipu_consensus::input::SessionId;
@@ -13,6 +14,7 @@ use quipu_consensus::output::Class;
 use quipu_crypto::id::Slot;
 use tokio::sync::{mpsc, watch};
 
+use super::backlog::{Backlog, Totals, transmitted};
 use super::bulk::Lane;
 use super::queue::Queue;
 use crate::peer_protocol::MAX_PEER_FRAME_BYTES;
@@ -42,6 +44,10 @@ pub(crate) struct Session {
     pub(crate) bulk: Queue,
     /// Takes the second connection, whoever made it.
     pub(crate) lanes: mpsc::Sender<Lane>,
+    /// Bytes of all frames that were queued.
+    queued: AtomicU64,
+    /// The estimated queue, and the bulk connection whose traffic counts towards it.
+    backlog: Mutex<(Backlog, Option<quinn::Connection>)>,
     /// Becomes true after its `Down` has been reported.
     ended: watch::Sender<bool>,
 }
@@ -51,6 +57,27 @@ impl Session {
     pub(crate) async fn ended(&self) {
         // The sender lives in `self`, so this cannot fail.
         let _ = self.ended.subscribe().wait_for(|ended| *ended).await;
+    }
+
+    /// Notes that bulk frames go over this connection from now on.
+    pub(crate) fn use_bulk(&self, bulk: quinn::Connection) {
+        let mut backlog = self.backlog.lock().unwrap_or_else(PoisonError::into_inner);
+        if backlog.1.is_some() {
+            backlog.0.reset(self.totals(Some(&bulk)));
+        }
+        backlog.1 = Some(bulk);
+    }
+
+    fn totals(&self, bulk: Option<&quinn::Connection>) -> Totals {
+        Totals {
+            queued: self.queued.load(Ordering::Relaxed),
+            transmitted: transmitted(&self.connection).saturating_add(bulk.map_or(0, transmitted)),
+        }
+    }
+
+    fn is_busy(&self, now: Instant) -> bool {
+        let (backlog, bulk) = &mut *self.backlog.lock().unwrap_or_else(PoisonError::into_inner);
+        backlog.sample(self.totals(bulk.as_ref()), self.connection.rtt(), now)
     }
 
     fn load(&self) -> SessionLoad {
@@ -108,7 +135,18 @@ impl Peers {
             return false;
         }
         let current = self.lock().current.get(&to).cloned();
-        current.is_some_and(|current| current.id == session && current.queue(class).push(frame))
+        let length = u64::try_from(frame.len()).unwrap_or(u64::MAX);
+        let queued = current.filter(|current| current.id == session && current.queue(class).push(frame));
+        queued
+            .map(|current| current.queued.fetch_add(length, Ordering::Relaxed))
+            .is_some()
+    }
+
+    /// The peers whose links are transmitting a backlog. Call it once every [`super::backlog::SAMPLE_INTERVAL`].
+    pub(crate) fn busy(&self, now: Instant) -> Vec<Slot> {
+        let sessions: Vec<_> = self.lock().current.values().cloned().collect();
+        let busy = sessions.iter().filter(|session| session.is_busy(now));
+        busy.map(|session| session.slot).collect()
     }
 
     /// Makes a connection the one in use; gives the one that it replaces, which is to be closed and waited for.
@@ -130,6 +168,8 @@ impl Peers {
             log: Queue::new(LOG_QUEUE),
             bulk: Queue::new(BULK_QUEUE),
             lanes,
+            queued: AtomicU64::new(0),
+            backlog: Mutex::default(),
             ended: watch::Sender::new(false),
         });
         let replaced = sessions.current.insert(slot, Arc::clone(&session));

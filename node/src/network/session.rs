@@ -228,6 +228,7 @@ impl Second {
             stream,
             reader,
         } = lane;
+        session.use_bulk(connection.clone());
         self.connection = Some(connection);
         let writing = Arc::clone(session);
         self.tasks.spawn(async move { write(stream, &writing.bulk).await });

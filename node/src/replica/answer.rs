@@ -206,6 +206,9 @@ impl Replica {
         let reached = self.executed_time;
         // What waits there already has not been sent yet: no leader is known.
         let nothing_to_send = self.waiting.outbox.is_empty();
+        let all_arrived = self
+            .leader_link_busy
+            .is_none_or(|busy| moment.now.since(busy) >= FORWARD_AGAIN_MS);
         let mut overdue: Option<TimeMs> = None;
         let mut expired = Vec::new();
         let mut silent = Vec::new();
@@ -215,7 +218,7 @@ impl Replica {
                 expired.push(unsettled.transaction.id());
             } else if expires_at <= self.time(moment.now) {
                 overdue = Some(overdue.map_or(expires_at, |later| later.max(expires_at)));
-            } else if nothing_to_send && unsettled.is_due(moment.now) {
+            } else if nothing_to_send && all_arrived && unsettled.is_due(moment.now) {
                 silent.push(arrival);
             }
         }

@@ -22,7 +22,7 @@ fn fill(site: &Site, contact: &str, count: usize) {
         writeln!(rows, "k{number:06},{}", hex::encode(value)).unwrap();
     }
     std::fs::write(site.path("rows.csv"), rows).unwrap();
-    let import = format!("tx import rows.csv --key key --value value --timeout 600s --contact {contact}");
+    let import = format!("tx import rows.csv --key key --value value --timeout 300s --contact {contact}");
     site.quipu(&import).expect(0);
 }
 
@@ -59,6 +59,26 @@ fn a_network_with_round_trips_above_the_default_election_timeout_works_with_long
     site.found();
     site.start_all();
     site.put("key");
+}
+
+/// Regression: the leader sent its blocks again whenever 300 ms passed without an acknowledgement, and the copies
+/// filled the link until nothing committed.
+#[test]
+fn blocks_that_take_seconds_to_reach_a_follower_are_sent_once() {
+    let (mut site, links) = (Site::new(), Links::new());
+    let quality = Quality {
+        round_trip: Duration::from_millis(50),
+        loss: 0.0,
+        bits_per_second: 1_000_000,
+    };
+    let direct = ["a", "b"].map(|name| (name, init_behind(&mut site, &links, name, quality)));
+    site.found();
+    site.start_all();
+    let leader = site.leader();
+    let (_, direct) = direct.iter().find(|(name, _)| *name == leader).unwrap();
+    fill(&site, &format!("{}@{direct}", site.key(&leader)), 400);
+    // The values take 800 kB. The client may also send them to the follower, which forwards them.
+    assert!(links.bytes() < 4_000_000, "{} bytes crossed the links", links.bytes());
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::net::UdpSocket;
@@ -25,7 +26,7 @@ pub(crate) struct Quality {
 }
 
 /// The relays, which stop when this is dropped.
-pub(crate) struct Links(Runtime);
+pub(crate) struct Links(Runtime, Arc<AtomicUsize>);
 
 impl Links {
     pub(crate) fn new() -> Self {
@@ -35,14 +36,21 @@ impl Links {
                 .enable_all()
                 .build()
                 .unwrap(),
+            Arc::default(),
         )
+    }
+
+    /// Bytes that were sent over all links.
+    pub(crate) fn bytes(&self) -> usize {
+        self.1.load(Ordering::Relaxed)
     }
 
     /// Returns an address that leads to `node` over a link of this quality.
     pub(crate) fn to(&self, node: &str, quality: Quality) -> String {
         let front = self.0.block_on(bind());
         let address = front.local_addr().unwrap().to_string();
-        self.0.spawn(relay(front, node.parse().unwrap(), quality));
+        self.0
+            .spawn(relay(front, node.parse().unwrap(), quality, Arc::clone(&self.1)));
         address
     }
 }
@@ -53,10 +61,11 @@ async fn bind() -> Arc<UdpSocket> {
 }
 
 /// Gives each sender a socket of its own towards the node, so that the node's answers find their way back.
-async fn relay(front: Arc<UdpSocket>, node: SocketAddr, quality: Quality) {
+async fn relay(front: Arc<UdpSocket>, node: SocketAddr, quality: Quality, bytes: Arc<AtomicUsize>) {
     let mut senders: HashMap<SocketAddr, Direction> = HashMap::new();
     let mut buffer = vec![0; 65_536];
     while let Ok((length, sender)) = front.recv_from(&mut buffer).await {
+        bytes.fetch_add(length, Ordering::Relaxed);
         if let Some(direction) = senders.get_mut(&sender) {
             direction.send(&buffer[..length]);
             continue;
@@ -66,9 +75,11 @@ async fn relay(front: Arc<UdpSocket>, node: SocketAddr, quality: Quality) {
         let mut requests = Direction::new(Arc::clone(&back), node, quality);
         requests.send(&buffer[..length]);
         senders.insert(sender, requests);
+        let bytes = Arc::clone(&bytes);
         tokio::spawn(async move {
             let mut buffer = vec![0; 65_536];
             while let Ok(length) = back.recv(&mut buffer).await {
+                bytes.fetch_add(length, Ordering::Relaxed);
                 answers.send(&buffer[..length]);
             }
         });
