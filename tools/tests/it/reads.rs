@@ -129,7 +129,7 @@ fn a_printed_continuation_works_for_every_key_and_keeps_the_height() {
 
     put(&network, b"it's", "second");
     let history = follow(&network, "history \"it's\" --limit 1", || {
-        drop(put(&network, b"it's", "late"))
+        drop(put(&network, b"it's", "late"));
     });
     assert_eq!(history, ["5", "second"]);
 }
