@@ -9,6 +9,7 @@ mod arrival;
 mod bare;
 mod before;
 mod checkpoint;
+mod compactor;
 mod database;
 mod derived;
 mod error;
@@ -19,6 +20,7 @@ mod journal;
 mod load;
 mod log;
 mod near;
+pub(crate) mod open_files;
 mod options;
 mod paths;
 mod prune;
@@ -26,6 +28,7 @@ mod readers;
 mod reclaim;
 pub mod record;
 mod repair;
+mod scan;
 mod tables;
 mod unread;
 mod view;
@@ -46,8 +49,10 @@ use crate::rules::Ancestors;
 
 pub(crate) use arrival::PastRecord;
 pub use checkpoint::Standing;
+use compactor::Compactor;
 use database::{Database, Durability, Mode};
 pub(crate) use derived::{Known, Record, Records};
+pub(crate) use error::is_environmental;
 pub use error::{BlockDamage, OpenError, RecordDamage, StoreError};
 pub use executor::{ExecutedBlock, Executor};
 pub use gap::Gap;
@@ -59,6 +64,7 @@ use paths::Pieces;
 pub(crate) use prune::Offered;
 use reclaim::Reclaimer;
 use record::{FORMAT_VERSION, Family, meta};
+pub(crate) use scan::{Scan, ScanSource};
 pub use tables::{OnDisk, Tables};
 pub(crate) use unread::{Counts, Unread};
 pub use view::{FoundTransaction, HistoryItem, Page, RawRecords, ReadView};
@@ -69,7 +75,9 @@ pub use workers::Workers;
 pub struct Store(Arc<Inner>);
 
 struct Inner {
-    database: Database,
+    database: Arc<Database>,
+    /// None if the store is read-only.
+    compactor: Option<Compactor>,
     network: NetworkId,
     incarnation: Incarnation,
     /// The last block of the log, and the last executed height.
@@ -135,7 +143,7 @@ impl Store {
         batch.put_cf(family, meta::INCARNATION, incarnation.0);
         log::put_block(&database, &mut batch, genesis)?;
         database.write(batch, Durability::Synced)?;
-        Self::load(database)
+        Self::load(database, settings)
     }
 
     /// Opens the store in `dir`.
@@ -151,7 +159,7 @@ impl Store {
     /// # Errors
     /// As [`Self::open`].
     pub fn open_with(dir: &Path, settings: &StoreOptions) -> Result<Self, OpenError> {
-        Self::load(Database::open(dir, settings, &Mode::Write)?)
+        Self::load(Database::open(dir, settings, &Mode::Write)?, settings)
     }
 
     /// Opens the store in `dir` without writing anything into it; RocksDB's own text log goes to `scratch`.
@@ -159,10 +167,11 @@ impl Store {
     /// # Errors
     /// As [`Self::open`]; a store in use is not noticed.
     pub fn open_read_only(dir: &Path, scratch: &Path) -> Result<Self, OpenError> {
-        Self::load(Database::open(dir, &StoreOptions::default(), &Mode::Read(scratch))?)
+        let settings = StoreOptions::default();
+        Self::load(Database::open(dir, &settings, &Mode::Read(scratch))?, &settings)
     }
 
-    fn load(database: Database) -> Result<Self, OpenError> {
+    fn load(database: Database, settings: &StoreOptions) -> Result<Self, OpenError> {
         let dir = || database.dir().to_owned();
         match database.format()? {
             Some(FORMAT_VERSION) => {}
@@ -183,7 +192,11 @@ impl Store {
         if damaged && database.is_writable() {
             repair::cut_damaged(&database, tip)?;
         }
+        let database = Arc::new(database);
+        let trigger = usize::try_from(settings.merge_at).unwrap_or(1);
+        let compactor = database.is_writable().then(|| Compactor::start(&database, trigger));
         Ok(Self(Arc::new(Inner {
+            compactor: compactor.transpose()?,
             network: NetworkId(required(network, Family::Meta, meta::NETWORK)?),
             incarnation: required(incarnation, Family::Meta, meta::INCARNATION)?,
             position: Mutex::new(Position {
@@ -262,7 +275,9 @@ impl Store {
     pub fn close(&self) -> Result<(), StoreError> {
         self.flush()?;
         self.0.poison.get_or_init(|| "it is closed".to_owned());
-        self.0.database.end_merges();
+        if let Some(compactor) = &self.0.compactor {
+            compactor.stop();
+        }
         Ok(())
     }
 

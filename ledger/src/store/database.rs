@@ -2,16 +2,24 @@
 //!
 //! Invariant: a batch is written whole or not at all. Leaves what a batch may hold to `log` and `executor`.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use rocksdb::checkpoint::Checkpoint;
-use rocksdb::{ColumnFamily, DB, DBRawIterator, ErrorKind, ReadOptions, Snapshot, WriteBatch, WriteOptions};
+use rocksdb::{
+    BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, DBRawIterator, ErrorKind, LiveFile, ReadOptions,
+    Snapshot, WriteBatch, WriteOptions,
+};
 
-use super::error::{OpenError, StoreError};
+use super::error::{OpenError, StoreError, is_environmental};
+use super::open_files;
 use super::options::{self, StoreOptions};
 use super::record::{FORMAT_VERSION, Family, meta};
+use super::scan::{Scan, ScanSource};
 
+/// With more level-0 tables than this, a log family is scanned by point lookups.
+pub(super) const MAX_ITERATED_TABLES: usize = 64;
 /// See [`Database::scattered_read`].
 const KEEP_ONE_IN: u32 = 16;
 /// 2^32 over the golden ratio: unlike a count, its multiples never fall in step with the reads of each block.
@@ -58,7 +66,7 @@ impl Database {
     /// Opens the database in `dir` with all families.
     pub(super) fn open(dir: &Path, settings: &StoreOptions, mode: &Mode<'_>) -> Result<Self, OpenError> {
         let create = matches!(mode, Mode::Create);
-        if !create && !dir.join("CURRENT").is_file() {
+        if !create && !has_store(dir)? {
             return Err(OpenError::NoStore { dir: dir.to_owned() });
         }
         let families = options::families(settings);
@@ -164,7 +172,31 @@ impl Database {
             .collect()
     }
 
-    /// An iterator over a family as it is now.
+    /// A family as it is now, to be scanned.
+    pub(super) fn scan_source(&self, family: Family) -> Result<ScanSource<'_>, StoreError> {
+        Ok(ScanSource {
+            db: &self.db,
+            family,
+            handle: self.family(family)?,
+            snapshot: None,
+        })
+    }
+
+    /// A forward cursor over any family, as of `snapshot` if one is given.
+    pub(super) fn scan<'d>(
+        &'d self,
+        family: Family,
+        snapshot: Option<&'d Snapshot<'d>>,
+        how: ReadOptions,
+    ) -> Result<Scan<'d>, StoreError> {
+        let source = ScanSource {
+            snapshot,
+            ..self.scan_source(family)?
+        };
+        Ok(source.scan(MAX_ITERATED_TABLES, how))
+    }
+
+    /// An iterator over a family as it is now. Use [`Self::scan`] for the log families.
     pub(super) fn iterate(&self, family: Family) -> Result<DBRawIterator<'_>, StoreError> {
         Ok(self.db.raw_iterator_cf_opt(self.family(family)?, bulk_read()))
     }
@@ -187,19 +219,64 @@ impl Database {
         how
     }
 
-    /// Reads every record from `first` to before `end`, whichever table it is in: an error tells of damage.
-    pub(super) fn read_through(&self, family: Family, first: &[u8], end: &[u8]) -> Result<(), StoreError> {
-        let mut records = self.iterate(family)?;
-        records.seek(first);
-        while records.key().is_some_and(|key| key < end) {
-            records.next();
+    /// The tables of a family.
+    pub(super) fn tables(&self, family: Family) -> Result<Vec<LiveFile>, StoreError> {
+        let mut tables = self.db.live_files()?;
+        tables.retain(|table| table.column_family_name == family.name());
+        Ok(tables)
+    }
+
+    /// Reads what a compaction of an inclusive key range would read, including overwritten and deleted records, for as
+    /// long as `go_on` says so. Fails if that would open too many files.
+    pub(super) fn check_tables(
+        &self,
+        family: Family,
+        range: (&[u8], &[u8]),
+        go_on: impl Fn() -> bool,
+    ) -> Result<(), StoreError> {
+        let mut how = bulk_read();
+        #[expect(deprecated, reason = "the only way to read the records that a range deletion covers")]
+        how.set_ignore_range_deletions(true);
+        let records = self.scan_source(family)?.scan(open_files::budget(), how);
+        if records.uses_lookups() {
+            return Err(StoreError::System {
+                what: "checking tables before a compaction",
+                error: format!("{} has too many tables for the limit on open files", family.name()),
+            });
         }
-        records.status().map_err(|error| failed(family, error))
+        read_range(records, range, go_on).map_err(|error| failed(family, error))
+    }
+
+    /// [`Self::check_tables`] for the range of one table that overlaps no other. Point lookups are enough for it, and
+    /// they take over if an iterator would open too many tables, or fails, possibly on a different table.
+    pub(super) fn check_table(
+        &self,
+        family: Family,
+        range: (&[u8], &[u8]),
+        go_on: impl Fn() -> bool,
+    ) -> Result<(), StoreError> {
+        let source = self.scan_source(family)?;
+        if !source.needs_lookups(MAX_ITERATED_TABLES) && self.check_tables(family, range, &go_on).is_ok() {
+            return Ok(());
+        }
+        if !options::is_log(family) {
+            return self.check_tables(family, range, go_on);
+        }
+        read_range(Scan::Lookups(source, Ok(None)), range, go_on).map_err(|error| failed(family, error))
     }
 
     /// Merges the tables from `first` to `end`, so that what was deleted gives its room back.
     pub(super) fn compact(&self, family: Family, first: &[u8], end: &[u8]) -> Result<(), StoreError> {
         self.db.compact_range_cf(self.family(family)?, Some(first), Some(end));
+        Ok(())
+    }
+
+    /// Like [`Self::compact`], but also merges the tables that are in the last level already.
+    pub(super) fn rewrite(&self, family: Family, first: &[u8], last: &[u8]) -> Result<(), StoreError> {
+        let mut how = CompactOptions::default();
+        how.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+        self.db
+            .compact_range_cf_opt(self.family(family)?, Some(first), Some(last), &how);
         Ok(())
     }
 
@@ -242,12 +319,38 @@ impl Database {
 
 /// An error of reading, with the family that it is about: what is to be done depends on it.
 pub(super) fn failed(family: Family, error: rocksdb::Error) -> StoreError {
-    let kind = error.kind();
+    let is_io = error.kind() == ErrorKind::IOError || is_environmental(error.as_ref());
     let text = format!("reading {}: {}", family.name(), error.into_string());
-    match kind {
-        ErrorKind::IOError => StoreError::Disk(text),
-        _ => StoreError::Database(text),
+    if is_io {
+        StoreError::Disk(text)
+    } else {
+        StoreError::Database(text)
     }
+}
+
+/// Whether `dir` holds a database. An error means that the system does not let us find out.
+fn has_store(dir: &Path) -> Result<bool, StoreError> {
+    let current = dir.join("CURRENT");
+    match current.metadata() {
+        Ok(found) => Ok(found.is_file()),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
+        Err(error) => Err(StoreError::System {
+            what: "looking for the store",
+            error: format!("{}: {error}", current.display()),
+        }),
+    }
+}
+
+fn read_range(
+    mut records: Scan<'_>,
+    (first, last): (&[u8], &[u8]),
+    go_on: impl Fn() -> bool,
+) -> Result<(), rocksdb::Error> {
+    records.seek(first);
+    while records.key().is_some_and(|key| key < last) && go_on() {
+        records.next();
+    }
+    records.status()
 }
 
 /// A long iteration leaves the cache to others and is checked.
@@ -265,8 +368,12 @@ fn read_format(bytes: &[u8]) -> u32 {
 /// Why RocksDB did not open: in use, another format (which may have other families), or what it says.
 fn explain(dir: &Path, mode: &Mode<'_>, error: &rocksdb::Error) -> OpenError {
     let text = error.as_ref();
-    if text.contains("lock") && text.contains("LOCK") {
+    let is_locked = text.contains("While lock file") && !text.contains("No locks available");
+    if is_locked || text.contains("lock hold by current process") {
         return OpenError::InUse { dir: dir.to_owned() };
+    }
+    if is_environmental(text) {
+        return OpenError::Store(StoreError::Database(text.to_owned()));
     }
     let scratch = match mode {
         Mode::Read(scratch) | Mode::Tables { scratch, .. } => Some(*scratch),

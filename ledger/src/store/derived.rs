@@ -8,7 +8,7 @@ use quipu_crypto::id::Height;
 use rocksdb::WriteBatch;
 
 use super::Store;
-use super::database::Database;
+use super::database::{Database, bulk_read};
 use super::error::StoreError;
 use super::near::Near;
 use super::readers::Readers;
@@ -150,7 +150,10 @@ impl<'d> Known<'d> {
         if let Some(records) = self.near.and_then(|near| near.records(family)) {
             return Ok(Box::new(records.map(|(key, value)| Ok((key.into(), value.into())))));
         }
-        Ok(Box::new(RawRecords::new(self.database.iterate(family)?, &[])))
+        Ok(Box::new(RawRecords::new(
+            self.database.scan(family, None, bulk_read())?,
+            &[],
+        )))
     }
 
     /// What `read` makes of the value of each key, in the order of `keys`.

@@ -130,7 +130,7 @@ pub enum StoreError {
         from: Height,
     },
     /// A block is damaged or missing.
-    #[error("block {height} is damaged: {damage}")]
+    #[error("block {height} {}: {damage}", verdict(damage))]
     DamagedBlock {
         /// Its height.
         height: Height,
@@ -175,6 +175,62 @@ impl StoreError {
                     ..
                 }
         )
+    }
+
+    /// Whether the cause lies outside the stored data: too many open files, no memory, no permission, a full disk or an
+    /// I/O error. Such an error is no evidence of corruption, and must not be reported as that.
+    #[must_use]
+    pub fn is_environmental(&self) -> bool {
+        matches!(self, Self::System { .. }) || self.message().is_some_and(is_environmental)
+    }
+
+    /// Whether the device failed to read (`EIO`). If a sector is bad, only writing the data again helps.
+    pub(super) fn is_device_error(&self) -> bool {
+        self.message()
+            .is_some_and(|message| message.contains("Input/output error"))
+    }
+
+    /// What RocksDB said, if the error comes from there.
+    pub(super) fn message(&self) -> Option<&str> {
+        match self {
+            Self::Database(message)
+            | Self::Disk(message)
+            | Self::Poisoned(message)
+            | Self::DamagedBlock {
+                damage: BlockDamage::NotRead(message) | BlockDamage::Unreadable(message),
+                ..
+            } => Some(message),
+            _ => None,
+        }
+    }
+}
+
+impl OpenError {
+    /// Whether the cause lies outside the store. See [`StoreError::is_environmental`].
+    #[must_use]
+    pub fn is_environmental(&self) -> bool {
+        matches!(self, Self::Store(error) if error.is_environmental())
+    }
+}
+
+/// Whether a message from RocksDB reports a failure of the operating system or the device.
+///
+/// The C API passes errors as text only, and RocksDB wraps some I/O errors in a "Corruption" status. A file that the
+/// database needs and that is not there is damage, although it is reported as an I/O error.
+pub(crate) fn is_environmental(message: &str) -> bool {
+    let is_io = message.contains("IO error: ") && !is_missing_file(message);
+    is_io || message.contains("Memory limit reached")
+}
+
+pub(super) fn is_missing_file(message: &str) -> bool {
+    let causes = ["No such file or directory", "Is a directory"];
+    causes.iter().any(|cause| message.contains(cause))
+}
+
+const fn verdict(damage: &BlockDamage) -> &'static str {
+    match damage {
+        BlockDamage::NotRead(_) => "cannot be read",
+        _ => "is damaged",
     }
 }
 

@@ -10,7 +10,7 @@ use quipu_crypto::merkle::Frontier;
 use rocksdb::{DBRawIterator, ReadOptions};
 
 use super::before::ReadPlaces;
-use super::database::{Database, failed};
+use super::database::{Database, bulk_read, failed};
 use super::derived::{Derived, Known};
 use super::error::{RecordDamage, StoreError};
 use super::near::Near;
@@ -31,9 +31,9 @@ pub(super) fn open(database: &Database, left: Option<&Left>) -> Result<Journal, 
     let mut open = Frontier::new();
     if pieces.last().is_some_and(|piece| piece.root == Hash::ZERO) {
         let last = u64::try_from(pieces.len()).unwrap_or(u64::MAX).saturating_sub(1);
-        let mut entries = database.iterate(Family::Journal)?;
+        let mut entries = database.scan(Family::Journal, None, bulk_read())?;
         entries.seek(record::index_key(last.saturating_mul(PIECE)));
-        while let Some(entry) = entries.value() {
+        while let Some((_, entry)) = entries.item() {
             open.push(Entry::leaf(entry));
             entries.next();
         }
@@ -185,7 +185,7 @@ impl ReadView<'_> {
 
     /// The encodings of the entries from one index to before another.
     pub(crate) fn entries(&self, from: u64, to: u64) -> Result<Vec<Vec<u8>>, StoreError> {
-        let mut records = self.iterate(Family::Journal, ReadOptions::default())?;
+        let mut records = self.scan_family(Family::Journal, ReadOptions::default())?;
         records.seek(record::index_key(from));
         let mut entries = Vec::new();
         for index in from..to {
@@ -202,7 +202,7 @@ impl ReadView<'_> {
 
     /// Number of entries.
     pub(crate) fn journal_size(&self) -> Result<u64, StoreError> {
-        let mut records = self.iterate(Family::Journal, ReadOptions::default())?;
+        let mut records = self.scan_family(Family::Journal, ReadOptions::default())?;
         records.seek_to_last();
         let Some(key) = records.key() else {
             records.status().map_err(|error| failed(Family::Journal, error))?;

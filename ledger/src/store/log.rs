@@ -329,7 +329,7 @@ impl Store {
                 match self.header(height) {
                     Ok(Some(header)) => return Ok(header.term),
                     Ok(None) => return Ok(tip.term),
-                    Err(StoreError::DamagedBlock { .. }) => height = height.next(),
+                    Err(error @ StoreError::DamagedBlock { .. }) if !error.is_environmental() => height = height.next(),
                     Err(error) => return Err(error),
                 }
             }

@@ -10,10 +10,13 @@ use rocksdb::{
     DBRecoveryMode, LogLevel, Options, UniversalCompactOptions,
 };
 
+use super::open_files;
 use super::record::Family;
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * 1024;
+/// The largest memtable of one family. Its Bloom filter is allocated up front, in proportion to this size.
+const MAX_MEMTABLE: usize = 1024 * MIB;
 /// In percent of the oldest table; more would overflow in RocksDB, which multiplies by bytes.
 const NEVER_TOO_LARGE: i32 = 1_000_000;
 
@@ -26,7 +29,7 @@ pub struct StoreOptions {
     pub write_buffers: usize,
     /// When the write-ahead log reaches this many bytes, all families are flushed: bounds the replay after a crash.
     pub max_wal: u64,
-    /// Most files that are kept open.
+    /// Most files that are kept open. The store never uses more than a quarter of the process's limit.
     pub max_open_files: i32,
     /// So many tables of one kind may lie beside each other before they are merged. With more of them, what they hold
     /// is written again less often, and each scan looks through more; filters keep them out of the way of single reads.
@@ -56,7 +59,7 @@ pub(super) fn database(options: &StoreOptions, log_dir: Option<&Path>) -> Option
     database.set_track_and_verify_wals_in_manifest(true);
     database.set_max_total_wal_size(options.max_wal);
     database.set_db_write_buffer_size(options.write_buffers);
-    database.set_max_open_files(options.max_open_files);
+    open_files::limit(&mut database, options.max_open_files);
     database.set_max_background_jobs(2);
     // Linux then reads ahead where the pages before are in memory: a table that is in demand all over comes back in few
     // large reads, and of one that is seldom read it still fetches single pages.
@@ -82,11 +85,13 @@ pub(super) fn families(options: &StoreOptions) -> Vec<ColumnFamilyDescriptor> {
 fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
     let mut settings = Options::default();
     let mut table = table(family, cache);
-    // Blocks are written once, in order: there is nothing to merge. And a table that rots is then read by nobody but
-    // readers, who get the block from a peer; a merge that meets it would end every write for good.
+    // An automatic compaction that meets a damaged table stops all writes. `compactor` checks the tables first.
     settings.set_disable_auto_compactions(is_log(family));
     // `db_write_buffer_size` decides when to flush; no single family does so much earlier.
-    settings.set_write_buffer_size(options.write_buffers);
+    settings.set_write_buffer_size(options.write_buffers.min(MAX_MEMTABLE));
+    // Each family allocates memory in blocks, and a block counts in full from its first record. With the default size,
+    // the twelve first blocks alone would exceed a small budget, and every write would cause a flush.
+    settings.set_arena_block_size((options.write_buffers / 128).clamp(4 * KIB, MIB));
     settings.set_level_compaction_dynamic_level_bytes(true);
     settings.set_max_bytes_for_level_base(u64::try_from(options.write_buffers).unwrap_or(u64::MAX));
     settings.set_target_file_size_base(32 * 1024 * 1024);
@@ -119,7 +124,8 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
     settings
 }
 
-const fn is_log(family: Family) -> bool {
+/// Whether the family is keyed by consecutive numbers and compacted only by `compactor`.
+pub(super) const fn is_log(family: Family) -> bool {
     matches!(family, Family::Headers | Family::Bodies | Family::Journal)
 }
 

@@ -11,7 +11,7 @@ use quipu_crypto::id::Height;
 use quipu_crypto::merkle::{self, Frontier};
 use rocksdb::DBRawIterator;
 
-use super::database::failed;
+use super::database::{bulk_read, failed};
 use super::error::{BlockDamage, StoreError};
 use super::record::{Family, decode_header_record, decode_height_key, height_key};
 use super::{Store, decoded, log};
@@ -110,7 +110,7 @@ impl Store {
 
     /// The leaves of `count` blocks from `first` on.
     fn chain_leaves(&self, first: u64, count: u64) -> Result<Vec<Hash>, StoreError> {
-        let mut records = self.0.database.iterate(Family::Headers)?;
+        let mut records = self.0.database.scan(Family::Headers, None, bulk_read())?;
         records.seek(height_key(Height(first)));
         let mut leaves = Vec::new();
         for number in (first..).zip(0..count).map(|(number, _)| Height(number)) {

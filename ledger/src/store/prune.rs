@@ -76,7 +76,7 @@ impl Store {
         let database = &self.0.database;
         let (first, end) = (height_key(from), height_key(below));
         // Merging a damaged table would end every write for good.
-        database.read_through(Family::Bodies, &first, &end)?;
+        database.check_tables(Family::Bodies, (&first, &end), || true)?;
         let (bodies, mut batch) = (database.family(Family::Bodies)?, WriteBatch::default());
         batch.delete_range_cf(bodies, first, end);
         let mut at = below.previous();

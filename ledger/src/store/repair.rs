@@ -12,7 +12,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height};
 use rocksdb::WriteBatch;
 
-use super::database::{Database, Durability, failed};
+use super::database::{Database, Durability, bulk_read, failed};
 use super::error::{BlockDamage, StoreError};
 use super::record::{Family, decode_height_key, height_key};
 use super::{Store, decoded, log};
@@ -29,7 +29,7 @@ pub(super) struct End {
 /// Finds where the log ends: at its last header, or, where that is damaged, at the last sound one that is not below
 /// `executed`.
 pub(super) fn read_end(database: &Database, executed: Height) -> Result<End, StoreError> {
-    let mut headers = database.iterate(Family::Headers)?;
+    let mut headers = database.scan(Family::Headers, None, bulk_read())?;
     headers.seek_to_last();
     let last = match (headers.item(), headers.status()) {
         (Some((key, _)), _) => Some(decoded(Family::Headers, key, decode_height_key(key))?),
@@ -59,9 +59,22 @@ pub(super) fn read_end(database: &Database, executed: Height) -> Result<End, Sto
 /// Cuts off what stands above the tip.
 pub(super) fn cut_damaged(database: &Database, tip: BlockId) -> Result<(), StoreError> {
     let mut batch = WriteBatch::default();
-    let (first, end) = (height_key(tip.height.next()), height_key(Height(u64::MAX)));
+    let first = height_key(tip.height.next());
     for family in [Family::Headers, Family::Bodies] {
-        batch.delete_range_cf(database.family(family)?, first, end);
+        // Opening has flushed everything into tables. An open-ended deletion would overlap every future table, and
+        // `compactor` could never separate those from the damaged one.
+        let last = database
+            .tables(family)?
+            .into_iter()
+            .filter_map(|table| table.end_key)
+            .max();
+        if let Some(last) = last.filter(|last| last.as_slice() >= first.as_slice()) {
+            batch.delete_range_cf(
+                database.family(family)?,
+                first.to_vec(),
+                [last.as_slice(), &[0]].concat(),
+            );
+        }
     }
     database.write(batch, Durability::Synced)
 }
@@ -125,7 +138,8 @@ impl Store {
         // What names block 0 may be damaged with it, in one block of a table; the network's id is a hash of all of it.
         let is_genesis = id.height == Height::ZERO && expected.is_none() && block.header().network == self.network();
         if id.height > tip.height || (expected != Some(id.hash) && !is_genesis) {
-            return Err(StoreError::NotRestorable { block: id, expected });
+            let unread = self.header(id.height.next()).err().filter(StoreError::is_environmental);
+            return Err(unread.unwrap_or(StoreError::NotRestorable { block: id, expected }));
         }
         if let Some(below) = id.height.previous() {
             named.insert(below, block.header().previous);
@@ -134,9 +148,11 @@ impl Store {
     }
 }
 
-/// What RocksDB cannot read of a block is damage of that block.
+/// Attributes a read error to a block if a new copy of the block could help. It cannot if the process lacks file
+/// descriptors, memory or permissions.
 pub(super) fn unreadable(height: Height, error: StoreError) -> StoreError {
     match error {
+        error if error.is_environmental() && !error.is_device_error() => error,
         StoreError::Database(text) => StoreError::DamagedBlock {
             height,
             damage: BlockDamage::Unreadable(text),

@@ -1,17 +1,19 @@
 //! Keeps a look at the log as it lies on the disk, past the caches of whoever has the store open: a scrubber that read
 //! through those would find what rots only after the next start.
 //!
-//! Invariants: it writes nothing into the store; it shows the tables of one moment, and says so where a block is in
-//! none of them yet. Leaves what is to be done about damage to `repair`.
+//! Invariants: it writes nothing into the store; it shows the tables of one moment, or of a later one if compaction has
+//! removed some of those, and says so if a block is in none of them yet.
+//! Leaves what is to be done about damage to `repair`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
 use super::Store;
 use super::database::{Database, Mode};
-use super::error::{OpenError, StoreError};
+use super::error::{OpenError, StoreError, is_missing_file};
 use super::log::check_header;
 use super::options::StoreOptions;
 use super::record::{Family, height_key};
@@ -20,9 +22,16 @@ use crate::block::Block;
 
 /// Memory for blocks of tables, bytes: each is read once.
 const CACHE: usize = 1024 * 1024;
+/// Blocks are read in order, so few tables need to be open.
+const OPEN_FILES: i32 = 32;
+/// How often the tables are opened again for one read, while compaction keeps removing them.
+const REOPENS: usize = 4;
 
 /// The tables of headers and bodies.
-pub struct Tables(Database);
+pub struct Tables {
+    database: Mutex<Database>,
+    scratch: PathBuf,
+}
 
 /// What the tables have of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,15 +48,10 @@ impl Store {
     /// # Errors
     /// Where they cannot be opened.
     pub fn tables(&self, scratch: &Path) -> Result<Tables, OpenError> {
-        let settings = StoreOptions {
-            block_cache: CACHE,
-            ..StoreOptions::default()
-        };
-        // Past the system's cache as well, where the file system can do that.
-        let direct = Database::open(self.dir(), &settings, &Mode::Tables { scratch, direct: true });
-        let opened =
-            direct.or_else(|_| Database::open(self.dir(), &settings, &Mode::Tables { scratch, direct: false }));
-        opened.map(Tables)
+        Ok(Tables {
+            database: Mutex::new(open(self.dir(), scratch)?),
+            scratch: scratch.to_owned(),
+        })
     }
 }
 
@@ -57,10 +61,7 @@ impl Tables {
     /// # Errors
     /// [`StoreError::DamagedBlock`] where what lies there cannot be read.
     pub fn look(&self, height: Height, hash: Hash) -> Result<OnDisk, StoreError> {
-        let read = |family| {
-            let bytes = self.0.get(family, &height_key(height));
-            bytes.map_err(|error| unreadable(height, error))
-        };
+        let read = |family| self.get(family, height).map_err(|error| unreadable(height, error));
         let Some(header) = read(Family::Headers)? else {
             return Ok(OnDisk::NotYet);
         };
@@ -75,4 +76,37 @@ impl Tables {
         })?;
         Ok(OnDisk::Sound(u64::try_from(block.size()).unwrap_or(u64::MAX)))
     }
+
+    fn get(&self, family: Family, height: Height) -> Result<Option<Vec<u8>>, StoreError> {
+        let mut database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
+        for _ in 0..REOPENS {
+            match database.get(family, &height_key(height)) {
+                Err(error) if error.message().is_some_and(is_missing_file) => {}
+                read => return read,
+            }
+            *database = open(database.dir(), &self.scratch).map_err(|error| StoreError::System {
+                what: "opening the tables again after a compaction",
+                error: error.to_string(),
+            })?;
+        }
+        database.get(family, &height_key(height))
+    }
+}
+
+fn open(dir: &Path, scratch: &Path) -> Result<Database, OpenError> {
+    let settings = StoreOptions {
+        block_cache: CACHE,
+        max_open_files: OPEN_FILES,
+        ..StoreOptions::default()
+    };
+    let open = |direct| Database::open(dir, &settings, &Mode::Tables { scratch, direct });
+    // Past the system's cache as well, if the file system can do that.
+    let attempt = || open(true).or_else(|_| open(false));
+    let mut opened = attempt();
+    for _ in 0..REOPENS {
+        if opened.as_ref().is_err_and(|error| is_missing_file(&error.to_string())) {
+            opened = attempt();
+        }
+    }
+    opened
 }

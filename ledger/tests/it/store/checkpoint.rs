@@ -1,6 +1,7 @@
 //! Copies that are made while the store is written: each is a whole store, and can be made that of another node.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc;
 use std::thread;
 
 use quipu_crypto::id::{Height, Incarnation, Slot, Term};
@@ -22,8 +23,14 @@ fn a_copy_made_under_load_has_all_that_was_executed_and_nothing_in_parts() {
     let mut model = Model::new(&blocks[0]);
     let mut copies = 0;
     thread::scope(|scope| {
+        let (copied, next_copy) = mpsc::channel();
         scope.spawn(|| {
-            for some in blocks[1..].chunks(3) {
+            let next_copy = next_copy;
+            for (index, some) in blocks[1..].chunks(3).enumerate() {
+                // However fast the writes are, several copies are made among them.
+                if index % 30 == 29 {
+                    next_copy.recv().unwrap();
+                }
                 store.write_log(&append(some), true).unwrap();
                 for block in some {
                     executor.execute(block).unwrap();
@@ -51,6 +58,7 @@ fn a_copy_made_under_load_has_all_that_was_executed_and_nothing_in_parts() {
                 model.execute(block, &membership);
             }
             assert_equal(&copy, &model);
+            let _writer_may_have_ended = copied.send(());
         }
     });
     assert!(copies > 5, "{copies} copies");

@@ -1,0 +1,202 @@
+//! Chooses the next compaction of an append-only column family from the list of its tables. Performs no I/O.
+
+use std::collections::BTreeSet;
+
+use rocksdb::LiveFile;
+
+const MIB: u64 = 1024 * 1024;
+/// A table below this weight is merged with its small neighbours.
+const SMALL: u64 = 4 * MIB;
+/// The fewest small tables that are merged at once,
+const MIN_RUN: usize = 8;
+/// the most,
+const MAX_RUN: usize = 1024;
+/// and their greatest total weight.
+const MAX_RUN_WEIGHT: u64 = 32 * MIB;
+/// Level-0 tables that overlap more than this weight in lower levels wait until there are [`MANY_OVERLAPPING`] of them.
+/// While old blocks are backfilled, every new table overlaps almost the whole family.
+const CHEAP_MERGE: u64 = 256 * MIB;
+const MANY_OVERLAPPING: usize = 48;
+
+/// Tables whose key ranges overlap, directly or through each other. Most groups have a single table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Group {
+    pub(super) first: Vec<u8>,
+    pub(super) last: Vec<u8>,
+    pub(super) names: Vec<String>,
+    /// How many of the tables are in level 0.
+    level0: usize,
+    /// Estimated bytes of the other tables, including their share of the family's blob files.
+    weight: u64,
+}
+
+/// What a compaction does to its groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Moves level-0 tables to the last level without reading them.
+    Move,
+    /// Rewrites level-0 tables, and the tables that they overlap, into the last level.
+    Merge,
+    /// Rewrites adjacent small tables as one.
+    Coalesce,
+}
+
+/// One compaction of adjacent groups.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Step {
+    pub(super) action: Action,
+    pub(super) groups: Vec<Group>,
+}
+
+/// The tables of one family, grouped and in key order.
+pub(super) struct Layout<'a> {
+    groups: Vec<Group>,
+    /// Names of tables that must not be rewritten.
+    damaged: &'a BTreeSet<String>,
+}
+
+impl<'a> Layout<'a> {
+    pub(super) fn new(mut tables: Vec<LiveFile>, blob_bytes: u64, damaged: &'a BTreeSet<String>) -> Self {
+        let bytes = |table: &LiveFile| u64::try_from(table.size).unwrap_or(u64::MAX);
+        let blobs_per_byte = blob_bytes.checked_div(tables.iter().map(bytes).sum()).unwrap_or(0);
+        tables.sort_unstable_by(|one, other| one.start_key.cmp(&other.start_key));
+        let mut groups: Vec<Group> = Vec::new();
+        for table in tables {
+            let (level0, weight) = match table.level {
+                0 => (1, 0),
+                _ => (0, bytes(&table).saturating_mul(blobs_per_byte.saturating_add(1))),
+            };
+            let (first, last) = (table.start_key.unwrap_or_default(), table.end_key.unwrap_or_default());
+            match groups.last_mut().filter(|group| first <= group.last) {
+                Some(group) => {
+                    group.last = last.max(std::mem::take(&mut group.last));
+                    group.names.push(table.name);
+                    group.level0 = group.level0.saturating_add(level0);
+                    group.weight = group.weight.saturating_add(weight);
+                }
+                None => groups.push(Group {
+                    first,
+                    last,
+                    names: vec![table.name],
+                    level0,
+                    weight,
+                }),
+            }
+        }
+        Self { groups, damaged }
+    }
+
+    /// The next step that empties level 0, with at most `max_open` tables open.
+    pub(super) fn drain(&self, max_open: usize) -> Option<Step> {
+        // Checking overlapping tables takes an iterator, which opens all of level 0.
+        let can_iterate = self.groups.iter().map(|group| group.level0).sum::<usize>() <= max_open;
+        let overlapping = self.groups.iter().find(|group| {
+            let pays = group.weight <= CHEAP_MERGE || group.level0 >= MANY_OVERLAPPING;
+            can_iterate && group.level0 > 0 && group.names.len() > 1 && pays && !self.is_damaged(group)
+        });
+        if let Some(group) = overlapping {
+            return Some(Step {
+                action: Action::Merge,
+                groups: vec![group.clone()],
+            });
+        }
+        let stands_alone = |group: &Group| group.level0 == 1 && group.names.len() == 1 && !self.is_damaged(group);
+        let run = self.runs(stands_alone).next()?;
+        // RocksDB rewrites instead of moving if any two level-0 tables of the family overlap.
+        let rewrites = self.groups.iter().any(|group| group.level0 > 1);
+        Some(Step {
+            action: if rewrites { Action::Merge } else { Action::Move },
+            groups: run.iter().take(max_open.min(MAX_RUN)).cloned().collect(),
+        })
+    }
+
+    /// The next step that merges small tables below level 0.
+    pub(super) fn coalesce(&self) -> Option<Step> {
+        let is_small = |group: &Group| group.level0 == 0 && group.weight < SMALL && !self.is_damaged(group);
+        self.runs(is_small).find_map(|run| {
+            // An earlier result is merged again only with three times its weight, which bounds write amplification.
+            let mut after: u64 = run.iter().map(|group| group.weight).sum();
+            let similar = run.iter().skip_while(|group| {
+                after = after.saturating_sub(group.weight);
+                group.weight.saturating_mul(3) > after
+            });
+            let mut total = 0_u64;
+            let fitting = similar.take(MAX_RUN).take_while(|group| {
+                total = total.saturating_add(group.weight);
+                total <= MAX_RUN_WEIGHT
+            });
+            let groups: Vec<Group> = fitting.cloned().collect();
+            let action = Action::Coalesce;
+            (groups.len() >= MIN_RUN).then_some(Step { action, groups })
+        })
+    }
+
+    /// The longest runs of adjacent groups that satisfy `belongs`.
+    fn runs(&self, belongs: impl Fn(&Group) -> bool) -> impl Iterator<Item = &[Group]> {
+        let runs = self.groups.split(move |group| !belongs(group));
+        runs.filter(|run| !run.is_empty())
+    }
+
+    fn is_damaged(&self, group: &Group) -> bool {
+        group.names.iter().any(|name| self.damaged.contains(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn table(level: i32, first: u8, last: u8, size: usize) -> LiveFile {
+        LiveFile {
+            column_family_name: String::new(),
+            name: format!("{first}-{last}"),
+            size,
+            level,
+            start_key: Some(vec![first]),
+            end_key: Some(vec![last]),
+            num_entries: 0,
+            num_deletions: 0,
+        }
+    }
+
+    fn told(step: Option<Step>) -> Option<(Action, String)> {
+        let step = step?;
+        let names: Vec<String> = step.groups.into_iter().flat_map(|group| group.names).collect();
+        Some((step.action, names.join(" ")))
+    }
+
+    #[test]
+    fn level_0_is_drained_within_the_file_limit_and_around_damage() {
+        let drain = |ranges: &[(i32, u8, u8)], max_open, damaged: &[&str]| {
+            let tables = ranges
+                .iter()
+                .map(|(level, first, last)| table(*level, *first, *last, 1));
+            let damaged = damaged.iter().map(ToString::to_string).collect();
+            told(Layout::new(tables.collect(), 0, &damaged).drain(max_open))
+        };
+        let step = |action, names: &str| Some((action, names.to_owned()));
+        let disjoint = [(0, 0, 1), (0, 2, 3), (0, 4, 5), (6, 6, 7), (0, 8, 9)];
+        assert_eq!(drain(&disjoint, 9, &[]), step(Action::Move, "0-1 2-3 4-5"));
+        assert_eq!(drain(&disjoint, 2, &[]), step(Action::Move, "0-1 2-3"));
+        let truncated = [(0, 0, 2), (0, 2, 3), (0, 4, 5)];
+        assert_eq!(drain(&truncated, 3, &[]), step(Action::Merge, "0-2 2-3"));
+        assert_eq!(drain(&truncated, 2, &[]), step(Action::Merge, "4-5"));
+        assert_eq!(drain(&truncated, 3, &["0-2"]), step(Action::Merge, "4-5"));
+        assert_eq!(drain(&truncated[..2], 3, &["0-2"]), None);
+    }
+
+    #[test]
+    fn small_tables_are_merged_only_with_similar_ones() {
+        let coalesce = |first_size, count, blob_bytes| {
+            let later = (1..=count).map(|key| table(6, key, key, 100));
+            let tables = later.chain([table(6, 0, 0, first_size)]).collect();
+            let step = Layout::new(tables, blob_bytes, &BTreeSet::new()).coalesce();
+            step.map(|step| step.groups.len())
+        };
+        assert_eq!(coalesce(100, 6, 0), None);
+        assert_eq!(coalesce(100, 7, 0), Some(8));
+        assert_eq!(coalesce(1000, 8, 0), Some(8), "the large one is left alone");
+        assert_eq!(coalesce(1000, 30, 0), Some(31));
+        assert_eq!(coalesce(100, 7, 64 * MIB), None, "their blobs are large");
+    }
+}
