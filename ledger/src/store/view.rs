@@ -9,7 +9,7 @@ use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
 use super::database::{bulk_read, failed};
 use super::error::{BlockDamage, RecordDamage, StoreError};
 use super::record::{self, Family, HistoryRecord, ResultsRecord, height_key, meta};
-use super::{Store, damaged, decoded};
+use super::{Scan, Store, damaged, decoded};
 use crate::block::{Block, Executed};
 use crate::codec;
 use crate::operation::{Namespace, Operation, Version};
@@ -101,7 +101,7 @@ impl Store {
     /// # Errors
     /// Where the database fails.
     pub fn records(&self, family: Family) -> Result<RawRecords<'_>, StoreError> {
-        Ok(RawRecords::new(self.0.database.iterate(family)?, &[]))
+        Ok(RawRecords::new(self.0.database.scan(family, None, bulk_read())?, &[]))
     }
 
     /// The quadruple after an executed height, for as far as this node has executed.
@@ -115,12 +115,12 @@ impl Store {
 
 /// Keys and values of a family as they are stored, in order of keys.
 pub struct RawRecords<'s> {
-    records: DBRawIterator<'s>,
+    records: Scan<'s>,
     ended: bool,
 }
 
 impl<'s> RawRecords<'s> {
-    pub(super) fn new(mut records: DBRawIterator<'s>, from: &[u8]) -> Self {
+    pub(super) fn new(mut records: Scan<'s>, from: &[u8]) -> Self {
         records.seek(from);
         Self { records, ended: false }
     }
@@ -350,7 +350,7 @@ impl ReadView<'_> {
     /// # Errors
     /// Where the database fails.
     pub fn records_from(&self, family: Family, from: &[u8]) -> Result<RawRecords<'_>, StoreError> {
-        Ok(RawRecords::new(self.iterate(family, bulk_read())?, from))
+        Ok(RawRecords::new(self.scan_family(family, bulk_read())?, from))
     }
 
     pub(super) fn get_raw(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
@@ -364,6 +364,10 @@ impl ReadView<'_> {
                 ErrorKind::Incomplete if self.at_hand => StoreError::NotAtHand,
                 _ => failed(family, error),
             })
+    }
+
+    pub(super) fn scan_family(&self, family: Family, how: ReadOptions) -> Result<Scan<'_>, StoreError> {
+        self.store.0.database.scan(family, Some(&self.snapshot), how)
     }
 
     pub(super) fn iterate(&self, family: Family, how: ReadOptions) -> Result<DBRawIterator<'_>, StoreError> {
