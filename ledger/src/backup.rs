@@ -198,6 +198,7 @@ impl Manifest {
             let fault = match read_through(&from, &mut copy, &mut counted) {
                 Ok(record) => expected.fault(record),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Some(FileFault::Missing),
+                Err(error) if is_out_of_space(&error) => return Err(failed(&to)(error)),
                 Err(error) => return Err(failed(&from)(error)),
             };
             if let Some(fault) = fault {
@@ -274,6 +275,11 @@ fn lengths(dir: &Path) -> Result<BTreeMap<String, u64>, BackupError> {
         entries.collect::<io::Result<_>>()
     };
     read().map_err(failed(dir))
+}
+
+fn is_out_of_space(error: &io::Error) -> bool {
+    use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
 }
 
 fn sync_dir(dir: &Path) -> Result<(), BackupError> {

@@ -55,7 +55,8 @@ use crate::snapshot::SignedManifest;
 /// Must not be called for the directory of a store that this very process has open.
 ///
 /// # Errors
-/// Where there is no copy, it is in use or of another format, or the scratch directory fails.
+/// Where there is no copy, it is in use or of another format, the system cannot read it, or the scratch directory
+/// fails.
 pub fn run(
     dir: &Path,
     genesis: &Block,
@@ -94,31 +95,44 @@ fn run_with(
         Err(Refusal::Error(error)) => return Err(error),
         Err(Refusal::Damage(finding)) => return Ok(Report::refused(options.level, vec![finding])),
     };
-    let absent = Absent::of(&copy);
-    let mut blocks = match Blocks::new(&copy, options.level, absent) {
+    let report = audit_copy(&copy, scratch.path(), (genesis, tip), options, image, progress);
+    copy.check_environment()?;
+    report
+}
+
+fn audit_copy(
+    copy: &Copy,
+    scratch: &Path,
+    (genesis, tip): (&Block, ChainTip),
+    options: VerifyOptions,
+    image: &mut Option<Suspect>,
+    progress: &mut dyn FnMut(Progress),
+) -> Result<Report, VerifyError> {
+    let absent = Absent::of(copy);
+    let mut blocks = match Blocks::new(copy, options.level, absent) {
         Ok(blocks) => blocks,
         Err(flaw) => {
             let finding = Kind::DamagedDatabase.at(Place::Copy, flaw.to_string());
             return Ok(Report::refused(options.level, vec![finding]));
         }
     };
-    let first = Blocks::new(&copy, Level::Bodies, absent)
+    let first = Blocks::new(copy, Level::Bodies, absent)
         .ok()
         .and_then(|mut blocks| blocks.read(Height::ZERO).ok()?);
     if let Some(finding) = first.and_then(|first| not_of(first, genesis)) {
         return Ok(Report::refused(options.level, vec![finding]));
     }
     let whole = absent.is_none() && options.level == Level::Replay;
-    let stored_at = beside::executed_height(&copy);
+    let stored_at = beside::executed_height(copy);
     let replay = whole.then(|| match image {
         // Made of all that a node stores.
-        Some(_) => Replay::whole(&scratch.path().join("replay"), genesis),
-        None => Replay::scratch(scratch.path(), genesis, stored_at),
+        Some(_) => Replay::whole(&scratch.join("replay"), genesis),
+        None => Replay::scratch(scratch, genesis, stored_at),
     });
-    let trail = Trail::new(scratch.path(), &tip).map_err(no_scratch)?;
+    let trail = Trail::new(scratch, &tip).map_err(no_scratch)?;
     let mut audit = Audit::new(&mut blocks, tip, trail, options, progress)?;
     audit.replay = replay.transpose()?;
-    audit.copy = Some(&copy);
+    audit.copy = Some(copy);
     audit.image = image.take();
     audit.stored_at = stored_at;
     audit.report.executed = audit.stored_at.unwrap_or_default();
@@ -126,8 +140,9 @@ fn run_with(
     audit.rest();
     *image = audit.image.take();
     audit.report.unchecked.extend(absent.words());
+    audit.report.unchecked.extend(copy.unchecked());
     audit.report.partial = !absent.is_none() && audit.report.level != Level::Headers;
-    Ok(audit.finish())
+    audit.finish()
 }
 
 /// Verifies the chain that `source` hands over, against the block that its genesis file makes. There is no state beside
@@ -189,7 +204,7 @@ fn alone(
     }
     audit.uncertified();
     audit.report.committed = audit.committed();
-    Ok(audit.finish())
+    audit.finish()
 }
 
 #[allow(clippy::needless_pass_by_value)] // as `map_err` hands it over

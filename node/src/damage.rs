@@ -24,6 +24,8 @@ use crate::run::RunEvent;
 const LOOK: Duration = Duration::from_millis(20);
 /// How often it tells again, should the engine have had too many at once.
 const TELL_AGAIN: Duration = Duration::from_secs(1);
+/// How long a read is retried while the process lacks file descriptors, memory or permissions.
+const RETRY_FOR: Duration = Duration::from_secs(10);
 
 /// How blocks were found and repaired since the start, and how far the scrubber is.
 #[derive(Debug, Default)]
@@ -75,6 +77,11 @@ impl Damages {
             return true;
         };
         match self.store.to_restore(*height) {
+            Some((at, hash)) if error.is_environmental() => self.ask_after_io_error(at, hash, error),
+            None if error.is_environmental() => {
+                tracing::warn!(%error, "reading a stored block failed; check the disk");
+                true
+            }
             Some((at, hash)) => {
                 tracing::error!(height = %at, %hash, %damage, "a stored block is damaged; it is asked for");
                 self.ask(at, hash)
@@ -89,6 +96,17 @@ impl Damages {
     /// Asks for the block of `hash` at `height`; `false` once nobody listens.
     pub fn ask(&self, height: Height, hash: Hash) -> bool {
         self.tally.damaged.fetch_add(1, Ordering::Relaxed);
+        self.request(height, hash)
+    }
+
+    /// Asks for a block that the device cannot read. A new copy gets around a bad sector, but the block does not count
+    /// as corrupt.
+    pub(crate) fn ask_after_io_error(&self, height: Height, hash: Hash, error: &StoreError) -> bool {
+        tracing::error!(%height, %error, "I/O error on a stored block; fetching it from a peer. Check the disk");
+        self.request(height, hash)
+    }
+
+    fn request(&self, height: Height, hash: Hash) -> bool {
         let event = RunEvent::Replica(Event::Damaged { height, hash });
         self.events.send(event).is_ok()
     }
@@ -106,6 +124,7 @@ impl Damages {
     /// What is no damage of a block; or the damage, once nobody listens.
     pub fn wait_for(&self, height: Height) -> Result<Block, StoreError> {
         let mut told: Option<Instant> = None;
+        let begun = Instant::now();
         loop {
             let error = match self.store.block(height) {
                 Ok(Some(block)) => return Ok(block),
@@ -115,7 +134,8 @@ impl Damages {
                 },
                 Err(error) => error,
             };
-            if !matches!(error, StoreError::DamagedBlock { .. }) {
+            let may_pass = error.is_environmental() && begun.elapsed() < RETRY_FOR;
+            if !may_pass && !matches!(error, StoreError::DamagedBlock { .. }) {
                 return Err(error);
             }
             if told.is_none_or(|told| told.elapsed() >= TELL_AGAIN) {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
-use quipu_ledger::store::{OnDisk, Store, StoreError, Tables};
+use quipu_ledger::store::{BlockDamage, OnDisk, Store, StoreError, Tables};
 
 use crate::damage::Damages;
 use crate::{clock, usage};
@@ -107,7 +107,7 @@ fn open(store: &Store, scratch: &Path) -> Option<Tables> {
 enum Passed {
     /// At block 0.
     Whole,
-    /// At a header that could not be had again in time.
+    /// At a header that could not be had again in time, or at a block that the system did not let it read.
     Stuck,
     /// Nobody listens any more.
     Ended,
@@ -130,9 +130,13 @@ impl Pass<'_> {
         let mut budget = Budget::new(pace.bytes_per_second);
         loop {
             match self.look(height, hash) {
-                Some(bytes) => budget.spend(bytes),
-                None if self.mend(height, hash) => {}
-                None => return Passed::Ended,
+                Ok(bytes) => budget.spend(bytes),
+                Err(error) if error.is_environmental() && !matches!(error, StoreError::DamagedBlock { .. }) => {
+                    tracing::warn!(%height, %error, "the scrubber cannot read the store; it will try again later");
+                    return Passed::Stuck;
+                }
+                Err(error) if self.mend(height, hash, &error) => {}
+                Err(_) => return Passed::Ended,
             }
             self.damages.tally().scrubbed.fetch_add(1, Ordering::Relaxed);
             let Some(next) = height.previous() else {
@@ -145,28 +149,37 @@ impl Pass<'_> {
         }
     }
 
-    /// How many bytes the block has that belongs there; none where it is damaged.
-    fn look(&self, height: Height, hash: Hash) -> Option<u64> {
+    /// How many bytes the block has that belongs there.
+    fn look(&self, height: Height, hash: Hash) -> Result<u64, StoreError> {
         match self.tables.as_ref().map(|tables| tables.look(height, hash)) {
-            Some(Ok(OnDisk::Sound(bytes))) => return Some(bytes),
+            Some(Ok(OnDisk::Sound(bytes))) => return Ok(bytes),
             Some(Ok(OnDisk::NotYet)) | None => {}
-            Some(Err(_)) => return None,
+            Some(Err(error)) => return Err(error),
         }
         match self.store.block(height) {
-            Ok(Some(block)) if block.hash() == hash => Some(u64::try_from(block.size()).unwrap_or(u64::MAX)),
+            Ok(Some(block)) if block.hash() == hash => Ok(u64::try_from(block.size()).unwrap_or(u64::MAX)),
             // Its header was read, and there is no more of it here.
-            Err(StoreError::NotHere { .. }) => Some(0),
-            _ => None,
+            Err(StoreError::NotHere { .. }) => Ok(0),
+            Ok(_) => Err(StoreError::DamagedBlock {
+                height,
+                damage: BlockDamage::Chain,
+            }),
+            Err(error) => Err(error),
         }
     }
 
     /// Has a damaged block written back, and waits for that: one after the other, however many there are. `false` once
     /// nobody listens.
-    fn mend(&mut self, height: Height, hash: Hash) -> bool {
-        tracing::error!(%height, %hash, "the scrubber found a damaged block; it is asked for");
+    fn mend(&mut self, height: Height, hash: Hash, error: &StoreError) -> bool {
         let repaired = || self.damages.tally().repaired.load(Ordering::Relaxed);
         let (before, begin) = (repaired(), Instant::now());
-        if !self.damages.ask(height, hash) {
+        let asked = if error.is_environmental() {
+            self.damages.ask_after_io_error(height, hash, error)
+        } else {
+            tracing::error!(%height, %hash, "the scrubber found a damaged block; it is asked for");
+            self.damages.ask(height, hash)
+        };
+        if !asked {
             return false;
         }
         while repaired() == before && begin.elapsed() < PATIENCE {

@@ -12,7 +12,7 @@ use std::{fs, io};
 use clap::{Args, ValueEnum};
 use quipu_crypto::id::BlockId;
 use quipu_ledger::export::{Chain, ChainError, Writer};
-use quipu_ledger::store::OpenError;
+use quipu_ledger::store::{OpenError, StoreError};
 use quipu_ledger::verify::VerifyError;
 use serde_json::json;
 
@@ -71,14 +71,14 @@ impl Export {
         let total = chain.last().height.next().get();
         let mut transactions = 0_u64;
         for exported in chain.blocks() {
-            let (block, certificate) = exported.map_err(wrong)?;
+            let (block, certificate) = exported.map_err(not_read)?;
             let count = u64::try_from(block.transactions().len()).unwrap_or(u64::MAX);
             transactions = transactions.saturating_add(count);
             let done = block.header().height.next().get();
             match &mut draft {
                 Draft::Blocks(writer) => writer.put(&block, certificate),
                 Draft::Lines(target) => {
-                    let outcomes = chain.outcomes(block.header().height).map_err(wrong)?;
+                    let outcomes = chain.outcomes(block.header().height).map_err(not_read)?;
                     let outcomes = outcomes.unwrap_or_default();
                     lines::write(&Executed { block, outcomes }, target)
                 }
@@ -140,8 +140,16 @@ fn not_exported(error: ChainError) -> Failure {
         ChainError::Scratch(_) | ChainError::Open(OpenError::Format { .. } | OpenError::InUse { .. }) => {
             Failure::general("not_opened", error)
         }
+        ChainError::Open(error) if error.is_environmental() => Failure::environment(error),
         _ => wrong(error),
     }
+}
+
+fn not_read(error: StoreError) -> Failure {
+    if error.is_environmental() {
+        return Failure::environment(error);
+    }
+    wrong(error)
 }
 
 fn wrong(error: impl std::fmt::Display) -> Failure {

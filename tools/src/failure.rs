@@ -23,6 +23,11 @@ use crate::value::time_text;
 /// How much clocks differ without anybody having to look.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
 
+/// Advice for an error of the operating system while a store is read or written.
+pub(crate) const ENVIRONMENT_HINT: &str = "this says nothing about the data; check the limit on open files \
+                                           (`ulimit -n`), free memory and disk space, file permissions and the disk, \
+                                           then try again";
+
 /// What the program ends with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
@@ -80,6 +85,11 @@ impl Failure {
             "file"
         };
         Self::general(code, format!("{}: cannot {action} it: {error}", path.display()))
+    }
+
+    /// A store could not be read for a reason outside it.
+    pub(crate) fn environment(message: impl Display) -> Self {
+        Self::general("environment", message).hint(ENVIRONMENT_HINT)
     }
 
     #[must_use]

@@ -16,12 +16,13 @@ use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::export::{self, ExportError};
 use quipu_ledger::verify::{self, Finding, Level, Report, Step, VerifyError, VerifyOptions};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
 use self::compare::Compared;
 use self::place::{Asker, Place};
 use crate::cli::{Global, Identity};
-use crate::failure::{Exit, Failure};
+use crate::failure::{ENVIRONMENT_HINT, Exit, Failure};
 use crate::output::Output;
 use crate::progress::Progress;
 use crate::session::{CLIENT_KEY_FILE, READ_TIMEOUT, no_key, read_genesis};
@@ -236,6 +237,7 @@ impl Against {
 
 /// Shows how far `work` is.
 pub(crate) fn watched<T>(output: Output, work: impl FnOnce(&mut dyn FnMut(verify::Progress)) -> T) -> T {
+    raise_open_file_limit();
     let shown = Progress::new(output, "blocks", 0);
     work(&mut |progress| {
         shown.message(match progress.step {
@@ -247,6 +249,14 @@ pub(crate) fn watched<T>(output: Output, work: impl FnOnce(&mut dyn FnMut(verify
     })
 }
 
+/// Raises the soft limit on open files to the hard limit. A store that no node has compacted yet is verified faster
+/// with more of them; verification also works if this fails.
+fn raise_open_file_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let current = maximum;
+    let _optional = setrlimit(Resource::Nofile, Rlimit { current, maximum });
+}
+
 impl From<VerifyError> for Failure {
     fn from(error: VerifyError) -> Self {
         let (code, hint) = match &error {
@@ -256,6 +266,9 @@ impl From<VerifyError> for Failure {
                     .hint("`quipu export` writes one; of a node, give the directory");
             }
             VerifyError::NoStore { .. } => ("no_store", "give the directory of a stopped node, or a copy of it"),
+            VerifyError::Forbidden { reason, .. } if !reason.contains("Permission denied") => {
+                return Self::environment(error);
+            }
             VerifyError::Forbidden { .. } => (
                 "forbidden",
                 "verify as a user who may read all files of the copy, as the node's own",
@@ -265,12 +278,13 @@ impl From<VerifyError> for Failure {
                 "stop the node, or verify a copy that was made while it was stopped",
             ),
             VerifyError::Format { .. } => ("format", "use the quipu that came with the node"),
-            VerifyError::Backup(_) => ("file", "verify as a user who may read all files of the backup"),
+            VerifyError::Backup(_) => ("file", ENVIRONMENT_HINT),
             VerifyError::Genesis(_) => ("genesis", "give the genesis file of this network"),
             VerifyError::Changed(_) => (
                 "changed",
                 "see that nothing writes into the copy, and verify it again; then look at the disk and the memory",
             ),
+            VerifyError::Scratch(reason) if reason.contains("Too many open files") => ("scratch", ENVIRONMENT_HINT),
             VerifyError::Scratch(_) => (
                 "scratch",
                 "verification needs room for a second state; name a directory on another disk with --scratch",

@@ -138,6 +138,15 @@ impl Chain {
         }
     }
 
+    /// Call this after reading [`Self::blocks`], before acting on what was read.
+    ///
+    /// # Errors
+    /// If a read failed for a reason outside the copy, such as an I/O error, so that its blocks seemed to end or to be
+    /// damaged.
+    pub fn check_environment(&self) -> Result<(), VerifyError> {
+        self.copy.check_environment()
+    }
+
     /// What verification at `level` looks at.
     ///
     /// # Errors

@@ -358,7 +358,8 @@ impl<'a> Audit<'a> {
         }
     }
 
-    pub(super) fn finish(mut self) -> Report {
+    pub(super) fn finish(mut self) -> Result<Report, VerifyError> {
+        self.trail.check().map_err(no_scratch)?;
         // Damage in what nobody needs to read.
         let unsaid = self.chain.is_empty() && self.records.is_empty();
         let damage = self.copy.and_then(|copy| copy.damage.as_ref());
@@ -371,6 +372,6 @@ impl<'a> Audit<'a> {
             .unchecked
             .extend(self.options.level.leaves_open().map(str::to_owned));
         self.report.findings = self.chain.into_list();
-        self.report
+        Ok(self.report)
     }
 }

@@ -44,10 +44,14 @@ pub fn run_backup(
     }
     let data = dir.join(STORE_DIR);
     let mut report = run(&data, genesis, options, progress)?;
-    // A store that does not open has its findings already.
-    if let Ok(found) = backup::standing(&data) {
-        let differs = differences(&manifest.standing, &found).into_iter().map(of_manifest);
-        report.findings.extend(differs);
+    match backup::standing(&data) {
+        Ok(found) => {
+            let differs = differences(&manifest.standing, &found).into_iter().map(of_manifest);
+            report.findings.extend(differs);
+        }
+        // A store that does not open has its findings already.
+        Err(BackupError::Store(error)) if !error.is_environmental() => {}
+        Err(error) => return Err(VerifyError::Backup(error)),
     }
     Ok(report)
 }

@@ -2,18 +2,20 @@
 //!
 //! Invariants: nothing is written into the copy (RocksDB's text log goes to the scratch directory), and no damage
 //! panics. Where an iterator fails, single keys are asked for: the first that cannot be read is the one to name.
+//! A read that fails because of the environment is remembered, and voids the verdict ([`Copy::check_environment`]).
 
 use std::cmp::Ordering;
 use std::fmt;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
-use rocksdb::{ColumnFamily, DB, DBRawIterator, DBRecoveryMode, Options, ReadOptions};
+use rocksdb::{ColumnFamily, DB, DBRecoveryMode, Options, ReadOptions};
 
 use super::report::{Finding, Kind, Place, VerifyError};
-use crate::store::Record;
 use crate::store::record::{FORMAT_VERSION, Family, meta};
+use crate::store::{Record, Scan, ScanSource, is_environmental, open_files};
 
 /// CURRENT has the name of one file. The database reads all of it at once.
 const MAX_CURRENT_BYTES: u64 = 256;
@@ -23,6 +25,8 @@ pub(super) struct Copy {
     db: DB,
     /// What RocksDB said where the copy opened only with its damage ignored.
     pub(super) damage: Option<String>,
+    /// The first error that was caused by the environment.
+    environment: OnceLock<String>,
 }
 
 /// Why a copy does not open.
@@ -39,6 +43,14 @@ fn unreadable_format(why: &str) -> Refusal {
 
 fn unreadable(why: &str) -> Refusal {
     Refusal::Damage(Kind::DamagedDatabase.at(Place::Copy, format!("the database cannot be opened: {why}")))
+}
+
+/// Classifies an error of opening the database in `dir`.
+fn not_opened(dir: &Path, message: &str) -> Refusal {
+    if is_environmental(message) {
+        return forbidden(dir.to_owned(), message);
+    }
+    unreadable(message)
 }
 
 /// Why a record could not be read.
@@ -70,9 +82,9 @@ impl Copy {
     pub(super) fn open(dir: &Path, scratch: &Path) -> Result<Self, Refusal> {
         let dir = find(dir)?;
         let copy = Self::open_data(&dir, scratch)?;
-        let format = copy
-            .get(Family::Meta, meta::FORMAT)
-            .map_err(|flaw| unreadable_format(&format!("cannot be read: {flaw}")))?;
+        let format = copy.get(Family::Meta, meta::FORMAT);
+        copy.check_environment()?;
+        let format = format.map_err(|flaw| unreadable_format(&format!("cannot be read: {flaw}")))?;
         let found = format
             .as_deref()
             .and_then(|bytes| bytes.try_into().ok())
@@ -92,7 +104,7 @@ impl Copy {
         let mut strict = options(scratch);
         // A log file that the copy should have, and has not, or not whole.
         strict.set_track_and_verify_wals_in_manifest(true);
-        let found = DB::list_cf(&strict, dir).map_err(|error| unreadable(error.as_ref()))?;
+        let found = DB::list_cf(&strict, dir).map_err(|error| not_opened(dir, error.as_ref()))?;
         for family in Family::ALL {
             if !found.iter().any(|name| name == family.name()) {
                 return Err(unreadable(&format!("the column family {} is missing", family.name())));
@@ -104,13 +116,13 @@ impl Copy {
             )));
         }
         let error = match DB::open_cf_for_read_only(&strict, dir, &found, false) {
-            Ok(db) => return Ok(Self { db, damage: None }),
+            Ok(db) => return Ok(Self::new(db, None)),
             Err(error) => error.into_string(),
         };
         // Only what tables and logs contain may be ignored. Without the files that say which ones belong together, what
         // opens is some other state of the database, or nothing.
-        if !is_about_contents(&error) {
-            return Err(unreadable(&error));
+        if is_environmental(&error) || !is_about_contents(&error) {
+            return Err(not_opened(dir, &error));
         }
         // Damaged files are left out until they are read, a damaged log ends where it can be read no further.
         let mut tolerant = options(scratch);
@@ -119,12 +131,58 @@ impl Copy {
         tolerant.set_paranoid_checks(false);
         tolerant.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         match DB::open_cf_for_read_only(&tolerant, dir, &found, false) {
-            Ok(db) => Ok(Self {
-                db,
-                damage: Some(error),
-            }),
+            Ok(db) => Ok(Self::new(db, Some(error))),
             Err(_) => Err(unreadable(&error)),
         }
+    }
+
+    fn new(db: DB, damage: Option<String>) -> Self {
+        Self {
+            db,
+            damage,
+            environment: OnceLock::new(),
+        }
+    }
+
+    /// Fails if a read has failed for a reason outside the copy. Findings about the copy are then meaningless.
+    pub(super) fn check_environment(&self) -> Result<(), VerifyError> {
+        self.environment.get().map_or(Ok(()), |reason| {
+            Err(VerifyError::Forbidden {
+                path: self.db.path().to_owned(),
+                reason: reason.clone(),
+            })
+        })
+    }
+
+    /// Every read error must pass through here.
+    fn flaw(&self, error: rocksdb::Error) -> Flaw {
+        let message = error.into_string();
+        if is_environmental(&message) {
+            self.environment.get_or_init(|| message.clone());
+        }
+        Flaw::Damage(message)
+    }
+
+    /// What stays unchecked if a family is read by point lookups.
+    pub(super) fn unchecked(&self) -> Option<String> {
+        let needs_lookups = |family| {
+            self.source(family)
+                .is_ok_and(|source| source.needs_lookups(max_iterated_tables()))
+        };
+        Family::ALL.into_iter().any(needs_lookups).then(|| {
+            "stray keys between the records of blocks and of the state journal: listing them needs more open files \
+             than `ulimit -n` allows, until a node has compacted this store. Every record of the chain was read"
+                .to_owned()
+        })
+    }
+
+    fn source(&self, family: Family) -> Result<ScanSource<'_>, Flaw> {
+        Ok(ScanSource {
+            db: &self.db,
+            family,
+            handle: self.family(family)?,
+            snapshot: None,
+        })
     }
 
     /// The damage, where it may hide the end of the chain. That of a table shows when the table is read.
@@ -141,13 +199,13 @@ impl Copy {
     /// The value of a key.
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, Flaw> {
         let found = self.db.get_cf_opt(self.family(family)?, key, &checked());
-        found.map_err(|error| Flaw::Damage(error.into_string()))
+        found.map_err(|error| self.flaw(error))
     }
 
     /// All records of a family in the order of their keys.
     pub(super) fn cursor(&self, family: Family) -> Result<Cursor<'_>, Flaw> {
-        let mut iterator = self.db.raw_iterator_cf_opt(self.family(family)?, checked());
-        iterator.seek_to_first();
+        let mut iterator = self.source(family)?.scan(max_iterated_tables(), checked());
+        iterator.seek([]);
         Ok(Cursor {
             copy: self,
             family,
@@ -157,8 +215,9 @@ impl Copy {
 
     /// The last key of a family, where it can be read.
     pub(super) fn last_key(&self, family: Family) -> Option<Vec<u8>> {
-        let mut iterator = self.db.raw_iterator_cf_opt(self.family(family).ok()?, checked());
+        let mut iterator = self.source(family).ok()?.scan(max_iterated_tables(), checked());
         iterator.seek_to_last();
+        iterator.status().map_err(|error| self.flaw(error)).ok()?;
         iterator.key().map(<[u8]>::to_vec)
     }
 }
@@ -170,7 +229,7 @@ type Item<'i> = (&'i [u8], &'i [u8]);
 pub(super) struct Cursor<'c> {
     copy: &'c Copy,
     family: Family,
-    iterator: DBRawIterator<'c>,
+    iterator: Scan<'c>,
 }
 
 impl Cursor<'_> {
@@ -179,7 +238,7 @@ impl Cursor<'_> {
         if let Some((found, value)) = self.iterator.item() {
             return match found.cmp(key) {
                 Ordering::Less => Err(Flaw::Stray(found.to_vec())),
-                Ordering::Greater => Ok(None),
+                Ordering::Greater => self.passed_over(key),
                 Ordering::Equal => {
                     let value = value.to_vec();
                     self.iterator.next();
@@ -187,12 +246,20 @@ impl Cursor<'_> {
                 }
             };
         }
-        if self.iterator.status().is_ok() {
-            return Ok(None);
+        if self.item().is_ok() {
+            return self.passed_over(key);
         }
         let value = self.copy.get(self.family, key)?;
         self.iterator.seek([key, &[0]].concat());
         Ok(value)
+    }
+
+    /// The value of a key below the cursor. A scan by lookups can pass over a record that stands between two gaps.
+    fn passed_over(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Flaw> {
+        if self.iterator.uses_lookups() {
+            return self.copy.get(self.family, key);
+        }
+        Ok(None)
     }
 
     /// The record that it stands at, none behind the last one.
@@ -200,7 +267,7 @@ impl Cursor<'_> {
         match (self.iterator.item(), self.iterator.status()) {
             (Some(item), _) => Ok(Some(item)),
             (None, Ok(())) => Ok(None),
-            (None, Err(error)) => Err(Flaw::Damage(error.into_string())),
+            (None, Err(error)) => Err(self.copy.flaw(error)),
         }
     }
 
@@ -215,9 +282,7 @@ impl Cursor<'_> {
 
     /// Goes on to the next record.
     pub(super) fn advance(&mut self) {
-        if self.iterator.valid() {
-            self.iterator.next();
-        }
+        self.iterator.next();
     }
 }
 
@@ -238,6 +303,11 @@ fn known(name: &str) -> bool {
     name == "default" || Family::ALL.iter().any(|family| family.name() == name)
 }
 
+/// Up to three log families are iterated at once, beside the databases of the replay.
+fn max_iterated_tables() -> usize {
+    open_files::budget() / 2
+}
+
 fn checked() -> ReadOptions {
     let mut how = ReadOptions::default();
     how.set_verify_checksums(true);
@@ -249,7 +319,7 @@ fn options(scratch: &Path) -> Options {
     let mut options = Options::default();
     options.set_db_log_dir(scratch);
     // Tables open when they are read, so that a damaged one does not hide the sound ones.
-    options.set_max_open_files(512);
+    open_files::limit(&mut options, 512);
     // A record that was torn while it was written is no damage: it was never acknowledged.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     options
@@ -275,14 +345,14 @@ fn locate(dir: &Path) -> Result<PathBuf, Refusal> {
     for place in places {
         let names = match names(&place) {
             Ok(names) => names,
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(forbidden(place, &error)),
-            Err(_) => continue,
+            Err(error) if is_absent(&error) => continue,
+            Err(error) => return Err(forbidden(place, error)),
         };
         if names.iter().any(|name| name == "CURRENT") {
             refuse_odd(&place)?;
             for file in names.iter().map(|name| place.join(name)) {
                 match File::open(&file) {
-                    Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(forbidden(file, &error)),
+                    Err(error) if !is_absent(&error) => return Err(forbidden(file, error)),
                     _ => {}
                 }
             }
@@ -303,11 +373,18 @@ fn names(dir: &Path) -> std::io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
-        if entry.path().is_file() {
-            names.push(entry.file_name().to_string_lossy().into_owned());
+        match entry.path().metadata() {
+            Ok(found) if found.is_file() => names.push(entry.file_name().to_string_lossy().into_owned()),
+            // A link that leads nowhere is no file of the store. Other errors could hide one.
+            Err(error) if !is_absent(&error) && !entry.file_type()?.is_symlink() => return Err(error),
+            _ => {}
         }
     }
     Ok(names)
+}
+
+fn is_absent(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
 /// Whoever made the copy may have put there what never ends: a pipe, a device, or a name that fills the memory.
@@ -333,7 +410,7 @@ fn is_of_store(name: &str) -> bool {
     name.starts_with("MANIFEST-") || name.ends_with(".sst") || name == "incarnation.toml"
 }
 
-fn forbidden(path: PathBuf, error: &std::io::Error) -> Refusal {
+fn forbidden(path: PathBuf, error: impl fmt::Display) -> Refusal {
     Refusal::Error(VerifyError::Forbidden {
         path,
         reason: error.to_string(),

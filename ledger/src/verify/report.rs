@@ -372,8 +372,9 @@ pub enum VerifyError {
         /// The directory.
         dir: PathBuf,
     },
-    /// Reading is not allowed: says nothing about the copy.
-    #[error("{} may not be read: {reason}", path.display())]
+    /// The system did not let the copy be read: no permission, too many open files, no memory, or an I/O error. This
+    /// says nothing about the copy.
+    #[error("{} cannot be read: {reason}", path.display())]
     Forbidden {
         /// The file or directory.
         path: PathBuf,

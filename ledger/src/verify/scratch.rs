@@ -63,7 +63,12 @@ impl Scratch {
         // Whatever else is there is somebody's, and would be removed.
         let path = dir.join(LOCK);
         let is_ours = std::fs::read_to_string(&path).is_ok_and(|text| text == MARK);
-        if !is_ours && std::fs::read_dir(dir)?.next().is_some() {
+        // A new volume has `lost+found`, and a process that was killed just below leaves an empty lock file.
+        let is_harmless = |entry: std::fs::DirEntry| {
+            let is_empty = entry.metadata().is_ok_and(|found| found.is_file() && found.len() == 0);
+            entry.file_name() == "lost+found" || (entry.file_name() == LOCK && is_empty)
+        };
+        if !is_ours && !std::fs::read_dir(dir)?.all(|entry| entry.is_ok_and(is_harmless)) {
             return Err(io::Error::other(format!(
                 "{} has files that no verification has left there: name an empty directory, or a new one",
                 dir.display()
@@ -136,6 +141,7 @@ impl Checked {
     pub(super) fn write(self, scratch: &Path, level: Level) -> io::Result<()> {
         let text = format!("{TITLE}{} {} {}\n", level.name(), self.height, self.hash);
         let new = scratch.join("checked.new");
+        let _leftover = std::fs::remove_file(&new);
         std::fs::write(&new, text)?;
         std::fs::rename(new, scratch.join(CHECKED))
     }

@@ -32,6 +32,7 @@ pub(super) struct Trail {
     /// From `first` to the tip.
     recent: VecDeque<(Hash, Header)>,
     memberships: Memberships,
+    failure: Failure,
 }
 
 /// Every membership so far. A large one has megabytes, and each new member makes another.
@@ -42,7 +43,11 @@ struct Memberships {
     end: u64,
     /// The one that was needed last: certificates that follow on each other are mostly of one.
     last: RefCell<(Height, Arc<Membership>)>,
+    failure: Failure,
 }
+
+/// An error of reading a file, kept for later: [`Ancestors`] can only say that a block is not there.
+type Failure = RefCell<Option<io::Error>>;
 
 impl Trail {
     /// Begins at a tip: block 0. The files are made in `scratch`, and have no names.
@@ -52,9 +57,16 @@ impl Trail {
             first: Height::ZERO,
             recent: VecDeque::new(),
             memberships: Memberships::new(scratch, genesis.membership())?,
+            failure: RefCell::new(None),
         };
         trail.extend(genesis)?;
         Ok(trail)
+    }
+
+    /// Fails if a read from the scratch directory has failed, which may have made a sound block look wrong.
+    pub(super) fn check(&self) -> io::Result<()> {
+        let failure = self.failure.take().or_else(|| self.memberships.failure.take());
+        failure.map_or(Ok(()), Err)
     }
 
     /// Takes note of a block that was found good.
@@ -84,6 +96,7 @@ impl Memberships {
             places: BTreeMap::new(),
             end: 0,
             last: RefCell::new((Height::ZERO, Arc::clone(genesis))),
+            failure: RefCell::new(None),
         })
     }
 
@@ -103,11 +116,16 @@ impl Memberships {
         if last.0 != height {
             let (at, length) = *self.places.get(&height)?;
             let mut bytes = vec![0; length];
-            self.file.read_exact_at(&mut bytes, at).ok()?;
+            read(&self.file, &mut bytes, at, &self.failure)?;
             *last = (height, Arc::new(codec::decode(&bytes, length).ok()?));
         }
         Some(Arc::clone(&last.1))
     }
+}
+
+fn read(file: &File, bytes: &mut [u8], at: u64, failure: &Failure) -> Option<()> {
+    let read = file.read_exact_at(bytes, at);
+    read.map_err(|error| failure.replace(Some(error))).ok()
 }
 
 fn place(height: Height) -> u64 {
@@ -121,7 +139,7 @@ impl Ancestors for Trail {
             return self.recent.get(at).cloned();
         }
         let mut slot = vec![0; usize::from(SLOT)];
-        self.file.read_exact_at(&mut slot, place(height)).ok()?;
+        read(&self.file, &mut slot, place(height), &self.failure)?;
         let (header, _) = postcard::take_from_bytes::<Header>(&slot).ok()?;
         Some((header.hash(), header))
     }

@@ -15,6 +15,9 @@ use quipu_ledger::store::{Store, StoreError};
 
 use crate::space::{self, Room};
 
+/// Bytes by which the write buffers may grow between the check for free space and the backup.
+const GROWTH_MARGIN: u64 = 128 * 1024 * 1024;
+
 /// Where the backups of a node go.
 pub(super) struct Folder {
     pub(super) dir: PathBuf,
@@ -55,7 +58,9 @@ impl Folder {
         // Nodes may share the folder, so it is named after the one that will clear it away.
         let draft = dir.join(format!(".unfinished-{}", store.incarnation()));
         remove(&draft)?;
-        let room = space::for_copy(store, &dir, self.in_memory).map_err(failed(&dir))?;
+        // The configured size of the write buffers can be far more than they ever hold.
+        let buffered = store.load_now()?.buffers.saturating_add(GROWTH_MARGIN);
+        let room = space::for_copy(store, &dir, self.in_memory.min(buffered)).map_err(failed(&dir))?;
         if room.free < room.needed.saturating_add(self.floor) {
             let floor = self.floor;
             return Err(MakeError::NoRoom { dir, room, floor });

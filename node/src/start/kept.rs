@@ -61,8 +61,12 @@ pub(super) fn look_before_opening(prepared: &Prepared, data: &Path) -> Result<()
 /// The last block that can be read, with all between it and what is executed.
 fn last_sound(store: &Store) -> Result<Height, StoreError> {
     let mut last = store.view()?.height();
-    while last < store.tip().height && store.block(last.next()).is_ok() {
-        last = last.next();
+    while last < store.tip().height {
+        match store.block(last.next()) {
+            Ok(_) => last = last.next(),
+            Err(error) if error.is_environmental() => return Err(error),
+            Err(_) => break,
+        }
     }
     Ok(last)
 }

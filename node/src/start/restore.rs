@@ -212,7 +212,8 @@ fn blocks_above<S: Stored>(stored: &S, base: &Arc<ChainTip>) -> Result<(Vec<Chai
             // Cut now, a sound block would be gone for a fault of the moment.
             Err(error) if S::may_pass(&error) => {
                 return Err(format!(
-                    "{error}. Nothing was changed: start the node again, and look after the disk if this comes back"
+                    "{error}. Nothing was changed: start the node again, and if this comes back, check the disk, the \
+                     permissions of the files and the limit on open files"
                 ));
             }
             Ok(None) | Err(_) => return Ok((blocks, Some(height))),

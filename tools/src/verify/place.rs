@@ -66,7 +66,9 @@ impl Place {
             Self::Copy(dir) => {
                 let chain = Chain::open(dir)?.map_err(|finding| self.damaged(&finding))?;
                 let mut blocks = chain.blocks(level).map_err(|finding| self.damaged(&finding))?;
-                use_it(&mut blocks)
+                let made = use_it(&mut blocks);
+                chain.check_environment()?;
+                made
             }
             Self::Export(file) => {
                 export::read(open_export(file)?, genesis, use_it)?.map_err(|finding| self.damaged(&finding))?
