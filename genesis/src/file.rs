@@ -105,7 +105,13 @@ pub fn read(path: &Path) -> Result<String, FileError> {
 /// `Exists`, `Io` or `Random` of [`FileError`].
 pub fn create(path: &Path, text: &str) -> Result<(), FileError> {
     // A hard link is made only where the name is free, in one step: no window between asking and taking it.
-    place(path, text, |temporary| fs::hard_link(temporary, path))
+    place(path, text, |temporary| match fs::hard_link(temporary, path) {
+        // FAT, which USB sticks use, and some network file systems have no hard links.
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists && path.symlink_metadata().is_err() => {
+            fs::rename(temporary, path)
+        }
+        linked => linked,
+    })
 }
 
 /// Puts `text` in the place of the file `path` in one step, whether or not it is there. For callers whose user asked

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{CONFIG_FILE, ConfigFile, DATA_DIR, KEY_FILE, NEXT_KEY_FILE, NEXT_PUBLIC_FILE, PUBLIC_FILE};
 use crate::http::settings::Settings;
+use crate::staging::Staging;
 
 /// So far above its own port operators ask a node, where nothing else is wished.
 const OPERATIONS_ABOVE: u16 = 100;
@@ -26,7 +27,7 @@ pub const INCARNATION_FILE: &str = "incarnation.toml";
 /// What `init` is told.
 #[derive(Clone, Debug)]
 pub struct Wish {
-    /// The directory to make.
+    /// The directory to make, or an existing one to fill.
     pub dir: PathBuf,
     /// The node's name, unique in the network.
     pub name: String,
@@ -120,21 +121,41 @@ pub fn init(wish: &Wish) -> Result<NodeFile, InitError> {
 /// # Errors
 /// As [`init`].
 pub fn init_with(wish: &Wish, config: &ConfigFile) -> Result<NodeFile, InitError> {
-    let Wish {
-        dir,
-        name,
-        address,
-        listen: _,
-        passphrase,
-    } = wish;
-    if dir.join(CONFIG_FILE).exists() || dir.join(KEY_FILE).exists() || dir.join(DATA_DIR).exists() {
+    let dir = &wish.dir;
+    let failed = |source| InitError::File {
+        path: dir.clone(),
+        source,
+    };
+    if dir.join(CONFIG_FILE).exists() {
         return Err(InitError::Exists { dir: dir.clone() });
     }
-    let data = dir.join(DATA_DIR);
-    fs::create_dir_all(&data).map_err(|source| InitError::File {
-        path: data.clone(),
-        source,
+    // This takes back the key of an interrupted attempt.
+    let staging = Staging::begin(dir).map_err(failed)?;
+    if dir.join(KEY_FILE).exists() {
+        return Err(InitError::Exists { dir: dir.clone() });
+    }
+    let public = stage(&staging, wish, config)?;
+    staging.publish(CONFIG_FILE).map_err(failed)?;
+    Ok(public)
+}
+
+/// Writes the files of a new node into `staging`.
+pub(crate) fn stage(staging: &Staging, wish: &Wish, config: &ConfigFile) -> Result<NodeFile, InitError> {
+    let Wish {
+        name,
+        address,
+        passphrase,
+        ..
+    } = wish;
+    staging.subdirectory(DATA_DIR).map_err(|source| match source.kind() {
+        std::io::ErrorKind::AlreadyExists => InitError::Exists { dir: wish.dir.clone() },
+        _ => InitError::File {
+            path: wish.dir.join(DATA_DIR),
+            source,
+        },
     })?;
+    let dir = staging.path();
+    let data = dir.join(DATA_DIR);
     let key = SecretKey::generate().map_err(|error| InitError::Random(error.to_string()))?;
     let incarnation = Incarnation(random::bytes().map_err(|error| InitError::Random(error.to_string()))?);
     key_file::write(&dir.join(KEY_FILE), &key, passphrase.as_deref())?;
@@ -251,6 +272,8 @@ fn write_incarnation(data: &Path, incarnation: Incarnation, used: bool) -> Resul
         path: path.clone(),
         source,
     };
+    // A leftover may belong to another user, and could not be opened for writing.
+    let _leftover = fs::remove_file(&draft);
     let mut written = File::create(&draft).map_err(failed)?;
     written
         .write_all(text.as_bytes())

@@ -5,12 +5,13 @@
 //! the caller.
 
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_crypto::signature::Signature;
+use quipu_genesis::file::{self, FileError};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec::{self, DecodeError};
 use quipu_ledger::limits::MAX_BLOCK_BYTES;
@@ -192,11 +193,7 @@ impl<T: Asked> RequestFile<T> {
     /// # Errors
     /// Where there is one already, or the system refuses.
     pub fn create(&self, path: &Path, words: &[String]) -> Result<(), RequestFileError> {
-        let written = File::create_new(path).and_then(|mut file| {
-            file.write_all(self.text(words).as_bytes())?;
-            file.sync_all()
-        });
-        written.map_err(failed(path, "write"))
+        file::create(path, &self.text(words)).map_err(|error| not_written(path, "write", error))
     }
 
     /// Writes the file in the place of the one that is there.
@@ -204,11 +201,7 @@ impl<T: Asked> RequestFile<T> {
     /// # Errors
     /// Where the system refuses.
     pub fn replace(&self, path: &Path, words: &[String]) -> Result<(), RequestFileError> {
-        let mut draft = path.as_os_str().to_owned();
-        draft.push(".new");
-        let draft = Path::new(&draft);
-        self.create(draft, words)?;
-        fs::rename(draft, path).map_err(failed(path, "replace"))
+        file::replace(path, &self.text(words)).map_err(|error| not_written(path, "replace", error))
     }
 
     fn text(&self, words: &[String]) -> String {
@@ -220,6 +213,14 @@ impl<T: Asked> RequestFile<T> {
             hex::encode(codec::encode(&self.signed))
         )
     }
+}
+
+fn not_written(path: &Path, action: &'static str, error: FileError) -> RequestFileError {
+    failed(path, action)(match error {
+        FileError::Io { source, .. } => source,
+        FileError::Exists { .. } => rustix::io::Errno::EXIST.into(),
+        other => io::Error::other(other),
+    })
 }
 
 fn failed(path: &Path, action: &'static str) -> impl Fn(io::Error) -> RequestFileError {

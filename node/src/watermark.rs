@@ -158,6 +158,8 @@ fn create(dir: &Path, path: &Path, incarnation: Incarnation) -> io::Result<File>
     let mut bytes = first.encode().to_vec();
     bytes.resize(LENGTH, 0);
     let draft = path.with_extension("new");
+    // A leftover may belong to another user, and could not be opened for writing.
+    let _leftover = fs::remove_file(&draft);
     let file = File::options()
         .read(true)
         .write(true)

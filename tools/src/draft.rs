@@ -1,11 +1,12 @@
-//! Keeps how a file or a folder is made: under another name beside its place, until it is whole.
+//! Writes a new file under a hidden name beside its place, until it is whole.
 //!
-//! Invariants: what has its name is whole and on the disk; nothing is replaced; what fails leaves nothing. Only a
-//! killed process leaves its draft, and the next one says so.
+//! Invariants: what has its name is whole and on the disk; nothing is replaced; what fails leaves nothing. A draft is
+//! locked while it is written, so the next run can recognise and remove that of a killed process.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -13,25 +14,18 @@ use rustix::io::Errno;
 
 use crate::failure::Failure;
 
-/// Something that is being made.
+/// A file that is being written.
 #[derive(Debug)]
 pub(crate) struct Draft {
     path: PathBuf,
     draft: PathBuf,
+    /// Holds the lock.
+    file: File,
 }
 
 impl Draft {
     /// Begins a file that is to be `path`.
     pub(crate) fn file(path: &Path) -> Result<(Self, File), Failure> {
-        Self::begin(path, |draft| File::create_new(draft))
-    }
-
-    /// Begins a folder that is to be `path`.
-    pub(crate) fn folder(path: &Path) -> Result<Self, Failure> {
-        Ok(Self::begin(path, |draft| fs::create_dir(draft))?.0)
-    }
-
-    fn begin<T>(path: &Path, make: impl FnOnce(&Path) -> io::Result<T>) -> Result<(Self, T), Failure> {
         let Some(name) = path.file_name() else {
             let text = format!("'{}' is no name for something new", path.display());
             return Err(Failure::usage(text));
@@ -44,20 +38,18 @@ impl Draft {
         hidden.push(name);
         hidden.push(".unfinished");
         let draft = path.with_file_name(hidden);
-        let made = make(&draft).map_err(|error| match error.kind() {
+        let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::AlreadyExists => {
-                let text = format!("{} is left from a run that did not end", draft.display());
-                Failure::general("exists", text).hint("remove it and begin again, unless another run is at work there")
+                let text = format!("another process is writing {}", path.display());
+                Failure::general("exists", text).hint("wait for it to end, or choose another name")
             }
             _ => Failure::file(path, "make", &error),
-        })?;
+        };
+        let file = create(&draft).map_err(failed)?;
+        let writer = file.try_clone();
         let path = path.to_owned();
-        Ok((Self { path, draft }, made))
-    }
-
-    /// Where to make it.
-    pub(crate) fn place(&self) -> &Path {
-        &self.draft
+        let begun = Self { path, draft, file };
+        Ok((begun, writer.map_err(Failure::from)?))
     }
 
     /// Gives it its name. All of it must be on the disk.
@@ -74,15 +66,36 @@ impl Draft {
     }
 }
 
-/// Removes what was not kept. Where that fails, the next run names it.
+/// Removes what was not kept. If that fails, the next run does it.
 impl Drop for Draft {
     fn drop(&mut self) {
-        let _left = if self.draft.is_dir() {
-            fs::remove_dir_all(&self.draft)
-        } else {
-            fs::remove_file(&self.draft)
-        };
+        if is_at(&self.file, &self.draft) {
+            let _left = fs::remove_file(&self.draft);
+        }
     }
+}
+
+/// Creates and locks a draft, in place of an abandoned one. Fails with `AlreadyExists` if another process has it.
+fn create(draft: &Path) -> io::Result<File> {
+    if let Ok(found) = draft.symlink_metadata() {
+        let left = found.is_file().then(|| File::open(draft).ok()).flatten();
+        let _locked = left.map(|left| lock(left, draft)).transpose()?;
+        fs::remove_file(draft)?;
+    }
+    lock(File::create_new(draft)?, draft)
+}
+
+fn lock(file: File, path: &Path) -> io::Result<File> {
+    // Other errors mean that the file system has no locks.
+    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) || !is_at(&file, path) {
+        return Err(io::ErrorKind::AlreadyExists.into());
+    }
+    Ok(file)
+}
+
+/// Whether `path` still names `file`.
+fn is_at(file: &File, path: &Path) -> bool {
+    matches!((file.metadata(), path.symlink_metadata()), (Ok(open), Ok(named)) if open.ino() == named.ino())
 }
 
 #[cfg(test)]
@@ -111,12 +124,12 @@ mod tests {
         assert_eq!(names(home.path()), [".new.unfinished"], "whose draft stays");
         draft.keep().unwrap();
         assert_eq!(names(home.path()), ["new"]);
-        assert_eq!(Draft::folder(&path).unwrap_err().code, "exists");
+        assert_eq!(Draft::file(&path).unwrap_err().code, "exists");
 
         // The name was taken while it was made.
         let path = home.path().join("late");
-        let draft = Draft::folder(&path).unwrap();
-        fs::write(draft.place().join("file"), "two").unwrap();
+        let (draft, mut file) = Draft::file(&path).unwrap();
+        file.write_all(b"two").unwrap();
         fs::write(&path, "first").unwrap();
         assert_eq!(draft.keep().unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(fs::read_to_string(&path).unwrap(), "first");

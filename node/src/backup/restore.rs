@@ -1,10 +1,9 @@
 //! Keeps how a backup becomes the directory of a new node.
 //!
-//! Invariants: the directory is there whole or not at all, and nothing is written over; the new node has a key and an
+//! Invariants: the directory gets a whole node or nothing, and nothing is overwritten; the new node has a key and an
 //! incarnation of its own, and has promised nothing. So nobody can take it for the one that made the backup, which may
 //! have promised more since, and the others refuse it until a change of membership brings it in.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,8 +13,9 @@ use quipu_genesis::{NodeFile, ceremony};
 use quipu_ledger::backup::{BackupError, Manifest, Progress};
 use quipu_ledger::store::{OpenError, Store};
 
-use crate::config::{DATA_DIR, GENESIS_FILE};
+use crate::config::{CONFIG_FILE, DATA_DIR, GENESIS_FILE};
 use crate::init::{self, InitError, Wish};
+use crate::staging::Staging;
 
 /// What was made.
 #[derive(Clone, Debug)]
@@ -35,13 +35,13 @@ pub enum RestoreError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The path has no last part that a folder could be called by.
+    /// Never returned: any path to a directory is accepted.
     #[error("{} is no name for a new directory", dir.display())]
     NoName {
         /// The path.
         dir: PathBuf,
     },
-    /// A restore was killed.
+    /// Never returned: a restore removes what an interrupted one has left.
     #[error("{} is left from a restore that did not end: remove it, and begin again", draft.display())]
     Left {
         /// What it left.
@@ -82,10 +82,11 @@ pub enum RestoreError {
     },
 }
 
-/// Makes the directory that `wish` names from the backup in `backup`.
+/// Makes a node from the backup in `backup`, in the directory that `wish` names. If that exists, it may hold only
+/// `lost+found`, an empty `data` directory and a copy of the genesis file, and it keeps its owner and mode.
 ///
 /// # Errors
-/// [`RestoreError`]; there is no directory then.
+/// [`RestoreError`]; the directory is then as it was before.
 pub fn restore(backup: &Path, genesis: &Path, wish: &Wish, progress: Progress<'_>) -> Result<Restored, RestoreError> {
     let manifest = Manifest::read(backup)?;
     let document = ceremony::read_complete(genesis).map_err(|error| RestoreError::Genesis {
@@ -97,72 +98,36 @@ pub fn restore(backup: &Path, genesis: &Path, wish: &Wish, progress: Progress<'_
         return Err(RestoreError::WrongNetwork { found, expected });
     }
     let dir = &wish.dir;
-    let draft = draft_of(dir)?;
-    let is_free = fs::read_dir(dir).map_or_else(
-        |error| error.kind() == io::ErrorKind::NotFound,
-        |mut entries| entries.next().is_none(),
-    );
-    if !is_free {
+    if dir.is_file() {
         return Err(RestoreError::Exists { dir: dir.clone() });
     }
-    if draft.exists() {
-        return Err(RestoreError::Left { draft });
-    }
-    let made = fill(&draft, backup, &manifest, genesis, wish, progress).and_then(|public| {
-        // Takes the place of an empty directory, and of nothing else.
-        fs::rename(&draft, dir).map_err(failed(dir))?;
-        sync_dir(draft.parent().unwrap_or(dir))?;
-        Ok(public)
-    });
-    match made {
-        Ok(public) => Ok(Restored { public, manifest }),
-        Err(error) => {
-            // Nobody has seen the key in it. Where this fails, the next restore names it.
-            let _left = fs::remove_dir_all(&draft);
-            Err(error)
-        }
-    }
-}
-
-/// Where the directory is made: beside its place.
-fn draft_of(dir: &Path) -> Result<PathBuf, RestoreError> {
-    let name = dir
-        .file_name()
-        .ok_or_else(|| RestoreError::NoName { dir: dir.to_owned() })?;
-    let mut draft = OsString::from(".");
-    draft.push(name);
-    draft.push(".unfinished");
-    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    Ok(parent.unwrap_or(Path::new(".")).join(draft))
-}
-
-fn fill(
-    draft: &Path,
-    backup: &Path,
-    manifest: &Manifest,
-    genesis: &Path,
-    wish: &Wish,
-    progress: Progress<'_>,
-) -> Result<NodeFile, RestoreError> {
-    let wish = Wish {
-        dir: draft.to_owned(),
-        ..wish.clone()
+    let staging = Staging::begin(dir).map_err(failed(dir))?;
+    let genesis_bytes = fs::read(genesis).map_err(failed(genesis))?;
+    let has_genesis = fs::read(dir.join(GENESIS_FILE)).is_ok_and(|there| there == genesis_bytes);
+    let allowed: &[&str] = if has_genesis {
+        &[DATA_DIR, GENESIS_FILE]
+    } else {
+        &[DATA_DIR]
     };
-    let public = init::init(&wish)?;
-    let data = draft.join(DATA_DIR);
+    if !staging.is_vacant(allowed).map_err(failed(dir))? {
+        return Err(RestoreError::Exists { dir: dir.clone() });
+    }
+    let public = init::stage(&staging, wish, &init::usual(wish.listen)).map_err(|error| match error {
+        InitError::Exists { dir } => RestoreError::Exists { dir },
+        other => other.into(),
+    })?;
+    let data = staging.path().join(DATA_DIR);
     manifest.copy_store(backup, &data, progress)?;
     Store::renew(&data, public.incarnation)?;
     init::mark_used(&data, public.incarnation)?;
-    let copy = draft.join(GENESIS_FILE);
-    fs::copy(genesis, &copy)
-        .and_then(|_| File::open(&copy)?.sync_all())
-        .map_err(failed(&copy))?;
-    sync_dir(draft)?;
-    Ok(public)
-}
-
-fn sync_dir(dir: &Path) -> Result<(), RestoreError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed(dir))
+    if !has_genesis {
+        let copy = staging.path().join(GENESIS_FILE);
+        fs::write(&copy, genesis_bytes)
+            .and_then(|()| File::open(&copy)?.sync_all())
+            .map_err(failed(&copy))?;
+    }
+    staging.publish(CONFIG_FILE).map_err(failed(dir))?;
+    Ok(Restored { public, manifest })
 }
 
 fn failed(path: &Path) -> impl FnOnce(io::Error) -> RestoreError + use<> {

@@ -19,7 +19,7 @@ use crate::progress::Progress;
 pub(crate) struct Restore {
     /// The backup directory.
     backup: PathBuf,
-    /// The node directory to create.
+    /// The node directory: a new one, or an empty one, which keeps its owner and mode.
     dir: PathBuf,
     /// The network's genesis file, from a trusted source.
     #[arg(long, value_name = "FILE")]

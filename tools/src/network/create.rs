@@ -1,6 +1,6 @@
 //! Keeps how a development network is made: directories and keys by `quipu-node init`, genesis by the ceremony.
 //!
-//! Invariant: it is made beside its place and put there when it is whole, so a directory has a network or none.
+//! Invariant: it is staged and moved into place when it is whole, so a directory has a network or none.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -10,6 +10,7 @@ use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_genesis::{NodeFile, development};
 use quipu_node::clock;
+use quipu_node::staging::Staging;
 
 use super::ports::Port;
 use super::process;
@@ -22,6 +23,7 @@ const PUBLIC_FILE: &str = "node.pub.toml";
 /// Makes a network of `nodes` in `dir`. The ports are held until the answer is dropped.
 pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Port>, Failure> {
     let failed = |error: std::io::Error| Failure::file(dir, "write into", &error);
+    let draft = Staging::begin(dir).map_err(failed)?;
     let names = (1..=nodes)
         .map(name)
         .chain([ADMINISTRATOR_KEY_FILE.to_owned(), CLIENT_KEY_FILE.to_owned()]);
@@ -29,10 +31,6 @@ pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Port>
         let text = format!("{}: is there already, but no {GENESIS_FILE} beside it", taken.display());
         return Err(Failure::general("exists", text).hint("choose another directory; nothing is written over"));
     }
-    let draft = tempfile::Builder::new()
-        .prefix(".new-")
-        .tempdir_in(dir)
-        .map_err(failed)?;
     let mut ports = Vec::new();
     let mut files = Vec::new();
     for number in 1..=nodes {
@@ -49,15 +47,7 @@ pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Port>
     }
     document.write(&draft.path().join(GENESIS_FILE))?;
     // The genesis comes last: whoever sees it sees a whole network.
-    let names =
-        files
-            .iter()
-            .map(|file| file.name.as_str())
-            .chain([ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, GENESIS_FILE]);
-    for name in names {
-        fs::rename(draft.path().join(name), dir.join(name)).map_err(failed)?;
-    }
-    fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
+    draft.publish(GENESIS_FILE).map_err(failed)?;
     Ok(ports)
 }
 
