@@ -250,6 +250,7 @@ pub(crate) fn keep_overruled(
 /// Writes a file that is there whole or not at all, also after a power cut.
 pub(crate) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let draft = path.with_extension("new");
+    let _leftover = fs::remove_file(&draft);
     let mut file = File::create(&draft)?;
     file.write_all(bytes)?;
     file.sync_all()?;

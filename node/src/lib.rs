@@ -114,6 +114,7 @@ pub mod run;
 pub mod scrub;
 pub mod space;
 pub mod stages;
+pub mod staging;
 pub mod start;
 pub mod status;
 pub mod suppliers;

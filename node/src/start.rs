@@ -306,8 +306,10 @@ async fn take_part(
 
 /// Block 0 follows from the genesis file: where its copy is damaged no peer is needed.
 fn restore_genesis(prepared: &Prepared, store: &Store) -> Result<(), StoreError> {
-    if store.block(Height::ZERO).is_ok() {
-        return Ok(());
+    match store.block(Height::ZERO) {
+        Ok(_) => return Ok(()),
+        Err(error) if error.is_environmental() => return Err(error),
+        Err(_) => {}
     }
     tracing::error!("the stored copy of block 0 is damaged; it is made again from the genesis");
     store.write_log(&[LogChange::Restore(prepared.genesis.block())], true)
@@ -341,7 +343,8 @@ fn open_store(prepared: &Prepared, data: &Path) -> Result<Store, StartError> {
     let options = prepared.config.store();
     let network = prepared.genesis.network_id();
     let (incarnation, used) = init::read_incarnation(data)?;
-    let exists = data.join("CURRENT").exists();
+    let exists = data.join("CURRENT").try_exists();
+    let exists = exists.map_err(|error| failed(error.to_string()))?;
     if !exists && used {
         return Err(StartError::LostStore { data: data.to_owned() });
     }

@@ -377,6 +377,7 @@ pub(super) fn block(store: &Store, height: Height) -> Result<Block, StoreError> 
 /// Writes a file so that it is there whole or not at all.
 fn write(path: &Path, bytes: &[u8]) -> Result<(), ArrivalError> {
     let draft = path.with_extension("new");
+    let _leftover = fs::remove_file(&draft);
     let write = || {
         let mut file = fs::File::create(&draft)?;
         file.write_all(bytes)?;

@@ -14,6 +14,8 @@
 
 // Fixtures and harnesses.
 #[cfg(feature = "store")]
+mod aged;
+#[cfg(feature = "store")]
 mod chain;
 #[cfg(feature = "store")]
 mod lies;

@@ -12,6 +12,7 @@ use quipu_node::start::Prepared;
 use rustix::fs::{statfs, statvfs};
 
 use super::Finding;
+use crate::failure::ENVIRONMENT_HINT;
 
 /// So many synced writes are measured.
 const WRITES: usize = 21;
@@ -56,6 +57,7 @@ fn store(data: &Path, running: bool) -> Finding {
             format!("ends with block {}; the node does not run", store.tip().height),
         ),
         Ok(Err(OpenError::NoStore { .. })) => Finding::fine(CHECK, "there is none yet: the first start makes it"),
+        Ok(Err(error)) if error.is_environmental() => Finding::wrong(CHECK, error.to_string(), ENVIRONMENT_HINT),
         Ok(Err(error)) => Finding::wrong(CHECK, error.to_string(), "`quipu verify` says more of a damaged copy"),
         Err(error) => Finding::doubtful(
             CHECK,

@@ -124,6 +124,7 @@ impl Child {
         // A child that is not waited for keeps its entry, so the mark is there even if it has ended already.
         let mark = mark(pid).unwrap_or_default();
         let draft = pid_file.with_extension("pid.new");
+        let _leftover = fs::remove_file(&draft);
         fs::write(&draft, format!("{pid} {mark}\n"))
             .and_then(|()| fs::rename(&draft, pid_file))
             .map_err(|error| Failure::file(pid_file, "write", &error))?;

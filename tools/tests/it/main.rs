@@ -23,11 +23,13 @@ mod cli_reference;
 mod clients;
 #[cfg(target_arch = "x86_64")]
 mod cpu;
+mod environment;
 mod explorer;
 mod export;
 mod membership;
 mod network;
 mod operator;
+mod prepared_directories;
 mod receipt;
 mod recovery;
 mod rejoin;

@@ -3,6 +3,7 @@
 
 use crate::model;
 
+mod ageing;
 mod checkpoint;
 mod crash;
 mod damage;
