@@ -26,11 +26,13 @@ mod clients;
 mod clocks;
 #[cfg(target_arch = "x86_64")]
 mod cpu;
+mod environment;
 mod explorer;
 mod export;
 mod membership;
 mod network;
 mod operator;
+mod prepared_directories;
 mod reads;
 mod receipt;
 mod recovery;
