@@ -1,8 +1,10 @@
-//! Keeps key files: a secret key as PKCS#8 version 1 in PEM, plain or encrypted under a passphrase.
+//! Key files: a secret key as PKCS#8 version 1 in PEM, plain or encrypted with a passphrase, and public key files.
 //!
-//! Invariants: a file is created for its owner alone (mode 0600), never written over, and not read once others can
-//! read it. Version 1 carries no public key: OpenSSL cannot read version 2. Encrypted files use PBES2 with scrypt and
-//! AES-256-CBC. Sources: RFC 8410, section 7; RFC 8018; RFC 7914. Leaves asking for the passphrase to the tools.
+//! A file is created with mode 0600 and never overwritten. A secret key is refused if [its mode](is_private_mode) is
+//! too open. Version 1 carries no public key; OpenSSL cannot read version 2. Encrypted files use PBES2 with scrypt and
+//! AES-256-CBC. Sources: RFC 8410, section 7; RFC 8018; RFC 7914. Asking for the passphrase is up to the caller.
+
+mod format;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -10,21 +12,22 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use ed25519_dalek::pkcs8::KeypairBytes;
-use pkcs8::der::pem::{self, PemLabel};
+use pkcs8::der::pem::PemLabel;
 use pkcs8::pkcs5::{self, pbes2};
 use pkcs8::{
     DecodePrivateKey, EncodePrivateKey, EncryptedPrivateKeyInfoRef, LineEnding, PrivateKeyInfoRef, SecretDocument,
 };
 use zeroize::Zeroizing;
 
-use crate::key::SecretKey;
+use self::format::Content;
+use crate::key::{PublicKey, SecretKey};
 use crate::random::{self, RandomError};
 
-/// Longest key file in bytes; real ones have 119 or about 420.
-const MAX_FILE: u64 = 16 * 1024;
+/// Longest key file in bytes; a key takes 119 or about 420, and certificates may come with it.
+const MAX_FILE: usize = 256 * 1024;
 
-/// Bits of the file mode that let others than the owner in.
-const OTHERS: u32 = 0o077;
+/// Mode bits that a secret key file must not have: write and execute for the group, and any for other users.
+const TOO_OPEN: u32 = 0o037;
 
 /// Cost of scrypt in files that we write: 16 MiB and five passes (one of OWASP's equivalent choices for scrypt).
 /// OpenSSL refuses to use more than 32 MiB, so the fifth pass, not memory, makes it dear.
@@ -59,7 +62,7 @@ pub enum KeyFileError {
         /// What is not a file.
         path: PathBuf,
     },
-    /// Others than the owner have access.
+    /// Other users have access, or the group has more than read access.
     #[error(
         "{}: others than its owner have access to it (mode {mode:04o}); run: chmod 600 {}",
         path.display(), path.display()
@@ -84,6 +87,42 @@ pub enum KeyFileError {
     #[error("{}: is not a PKCS#8 key file; it begins with `-----BEGIN PRIVATE KEY-----` \
              or `-----BEGIN ENCRYPTED PRIVATE KEY-----` if it is", path.display())]
     NotAKeyFile {
+        /// The file.
+        path: PathBuf,
+    },
+    /// Neither a public key nor a secret key.
+    #[error(
+        "{}: contains no key; expected a public key as PEM (`-----BEGIN PUBLIC KEY-----`) or as 64 hex digits, or a \
+         PKCS#8 private key",
+        path.display()
+    )]
+    NotAPublicKeyFile {
+        /// The file.
+        path: PathBuf,
+    },
+    /// Larger than any key file.
+    #[error("{}: is larger than {MAX_FILE} bytes, so it is not a key file; check the path", path.display())]
+    TooLarge {
+        /// The file.
+        path: PathBuf,
+    },
+    /// A private key as `ssh-keygen` writes it.
+    #[error(
+        "{}: is a private key in OpenSSH format, and Quipu reads PKCS#8; create a separate key with \
+         `quipu key generate FILE` or `openssl genpkey -algorithm ed25519 -out FILE`",
+        path.display()
+    )]
+    OpenSshPrivateKey {
+        /// The file.
+        path: PathBuf,
+    },
+    /// A public key as `ssh-keygen` writes it.
+    #[error(
+        "{}: is a public key in OpenSSH format, and Quipu cannot sign with SSH keys; its owner should create a \
+         separate key with `quipu key generate FILE`, which prints the public key",
+        path.display()
+    )]
+    OpenSshPublicKey {
         /// The file.
         path: PathBuf,
     },
@@ -133,14 +172,12 @@ pub enum KeyFileError {
 /// # Errors
 /// Any of [`KeyFileError`] but `Exists`, `EmptyPassphrase` and `Random`.
 pub fn read(path: &Path, passphrase: Option<&str>) -> Result<SecretKey, KeyFileError> {
-    let text = read_text(path)?;
-    let document = if is_encrypted_label(path, &text)? {
+    let (der, encrypted) = read_private(path)?;
+    let document = if encrypted {
         let passphrase = passphrase.ok_or_else(|| KeyFileError::PassphraseNeeded { path: path.to_owned() })?;
-        decrypt(path, &text, passphrase)?
+        decrypt(path, &der, passphrase)?
     } else {
-        SecretDocument::from_pem(&text)
-            .map_err(|_| KeyFileError::NotAKeyFile { path: path.to_owned() })?
-            .1
+        SecretDocument::try_from(der.as_slice()).map_err(|_| KeyFileError::NotAKeyFile { path: path.to_owned() })?
     };
     decode(document.as_bytes()).ok_or_else(|| KeyFileError::NotEd25519 { path: path.to_owned() })
 }
@@ -148,9 +185,34 @@ pub fn read(path: &Path, passphrase: Option<&str>) -> Result<SecretKey, KeyFileE
 /// Whether the key file in `path` needs a passphrase. Refuses what [`read`] would refuse before it asks for one.
 ///
 /// # Errors
-/// `Missing`, `NotAFile`, `OpenToOthers`, `Io` or `NotAKeyFile` of [`KeyFileError`].
+/// If the file cannot be read, is too open, or contains no PKCS#8 key.
 pub fn is_encrypted(path: &Path) -> Result<bool, KeyFileError> {
-    is_encrypted_label(path, &read_text(path)?)
+    read_private(path).map(|(_, encrypted)| encrypted)
+}
+
+/// Reads a public key file: PEM, DER or 64 hex digits, with any mode. Returns `None` if the file contains a secret key,
+/// which [`read`] opens.
+///
+/// # Errors
+/// If the file cannot be read, or contains neither kind of key.
+pub fn read_public(path: &Path) -> Result<Option<PublicKey>, KeyFileError> {
+    let (content, _) = read_content(path)?;
+    let path = path.to_owned();
+    match content {
+        Content::Public(key) => Ok(Some(key)),
+        Content::Private { .. } => Ok(None),
+        Content::OtherAlgorithm => Err(KeyFileError::NotEd25519 { path }),
+        Content::OpenSshPrivate => Err(KeyFileError::OpenSshPrivateKey { path }),
+        Content::OpenSshPublic => Err(KeyFileError::OpenSshPublicKey { path }),
+        Content::Unknown => Err(KeyFileError::NotAPublicKeyFile { path }),
+    }
+}
+
+/// Whether a file with this mode may contain a secret key: its group may read it, and other users have no access.
+/// Kubernetes mounts secrets with mode 0440 if a pod has an `fsGroup`.
+#[must_use]
+pub const fn is_private_mode(mode: u32) -> bool {
+    mode & TOO_OPEN == 0
 }
 
 /// Writes `key` into a new file `path`, encrypted if there is a passphrase, and returns when it is on the disk.
@@ -201,7 +263,22 @@ fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-fn read_text(path: &Path) -> Result<Zeroizing<String>, KeyFileError> {
+/// The PKCS#8 document in a file, and whether it is encrypted.
+fn read_private(path: &Path) -> Result<(Zeroizing<Vec<u8>>, bool), KeyFileError> {
+    let (content, mode) = read_content(path)?;
+    let path = path.to_owned();
+    match content {
+        Content::Private { der, encrypted } if is_private_mode(mode) => Ok((der, encrypted)),
+        Content::Private { .. } => Err(KeyFileError::OpenToOthers { path, mode }),
+        Content::OtherAlgorithm => Err(KeyFileError::NotEd25519 { path }),
+        Content::OpenSshPrivate => Err(KeyFileError::OpenSshPrivateKey { path }),
+        Content::OpenSshPublic => Err(KeyFileError::OpenSshPublicKey { path }),
+        Content::Public(_) | Content::Unknown => Err(KeyFileError::NotAKeyFile { path }),
+    }
+}
+
+/// What a file contains, and its mode.
+fn read_content(path: &Path) -> Result<(Content, u32), KeyFileError> {
     let io = |source: io::Error| match source.kind() {
         io::ErrorKind::NotFound => KeyFileError::Missing { path: path.to_owned() },
         _ => KeyFileError::Io {
@@ -216,33 +293,20 @@ fn read_text(path: &Path) -> Result<Zeroizing<String>, KeyFileError> {
     }
     let file = File::open(path).map_err(io)?;
     let mode = file.metadata().map_err(io)?.permissions().mode() & 0o7777;
-    if mode & OTHERS != 0 {
-        return Err(KeyFileError::OpenToOthers {
-            path: path.to_owned(),
-            mode,
-        });
-    }
     // The whole capacity at once: a buffer that grows leaves copies of the key behind.
-    let mut bytes = Zeroizing::new(Vec::with_capacity(usize::try_from(MAX_FILE).unwrap_or(usize::MAX)));
-    file.take(MAX_FILE).read_to_end(&mut bytes).map_err(io)?;
-    match str::from_utf8(&bytes) {
-        Ok(text) => Ok(Zeroizing::new(text.to_owned())),
-        Err(_) => Err(KeyFileError::NotAKeyFile { path: path.to_owned() }),
+    let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_FILE + 1));
+    let limit = u64::try_from(MAX_FILE + 1).unwrap_or(u64::MAX);
+    file.take(limit).read_to_end(&mut bytes).map_err(io)?;
+    if bytes.len() > MAX_FILE {
+        return Err(KeyFileError::TooLarge { path: path.to_owned() });
     }
+    Ok((format::parse(&bytes), mode))
 }
 
-fn is_encrypted_label(path: &Path, text: &str) -> Result<bool, KeyFileError> {
-    match pem::decode_label(text.as_bytes()) {
-        Ok(label) if label == EncryptedPrivateKeyInfoRef::PEM_LABEL => Ok(true),
-        Ok(label) if label == PrivateKeyInfoRef::PEM_LABEL => Ok(false),
-        _ => Err(KeyFileError::NotAKeyFile { path: path.to_owned() }),
-    }
-}
-
-fn decrypt(path: &Path, text: &str, passphrase: &str) -> Result<SecretDocument, KeyFileError> {
+fn decrypt(path: &Path, der: &[u8], passphrase: &str) -> Result<SecretDocument, KeyFileError> {
     let not_a_key_file = || KeyFileError::NotAKeyFile { path: path.to_owned() };
     let unsupported = || KeyFileError::UnsupportedEncryption { path: path.to_owned() };
-    let document = SecretDocument::from_pem(text).map_err(|_| not_a_key_file())?.1;
+    let document = SecretDocument::try_from(der).map_err(|_| not_a_key_file())?;
     let encrypted = EncryptedPrivateKeyInfoRef::try_from(document.as_bytes()).map_err(|_| unsupported())?;
     if !is_bearable(&encrypted.encryption_algorithm) {
         return Err(unsupported());

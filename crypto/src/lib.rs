@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | [`hash`] | BLAKE3-256 in derive-key mode, one context string for each use |
 //! | [`key`] | Ed25519 keys: the secret one that signs, the public one that names |
-//! | [`key_file`] | secret keys on disk, plain or under a passphrase, for their owner's eyes only |
+//! | [`key_file`] | key files: secret keys, plain or encrypted, and public keys |
 //! | [`signature`] | signatures and the one rule that verifies them, single and in batch |
 //! | [`merkle`] | Merkle trees with proofs, for lists |
 //! | [`lattice`] | the lattice hash, for sets that change |

@@ -58,7 +58,7 @@ pub(crate) struct Global {
     )]
     pub(crate) network: Option<PathBuf>,
     /// A node to ask first, as shown by `quipu node list`. Needed if the nodes of the genesis have moved or are gone.
-    /// Can be repeated.
+    /// KEY is 64 hex digits or a public key file. Can be repeated.
     #[arg(
         long = "contact",
         global = true,

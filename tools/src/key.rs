@@ -33,7 +33,7 @@ pub(crate) struct Generate {
 
 #[derive(Args, Debug)]
 pub(crate) struct Show {
-    /// The key file.
+    /// The key file: a private key, or a public key as PEM or hex.
     file: PathBuf,
 }
 
@@ -66,9 +66,14 @@ impl Generate {
 
 impl Show {
     fn run(&self, output: Output) -> Result<(), Failure> {
-        let encrypted = key_file::is_encrypted(&self.file)?;
-        let key = passphrase::open(&self.file)?;
-        let json = json!({"public": key.public().to_string(), "file": self.file, "encrypted": encrypted});
-        output.data(&json, key.public())
+        let (key, encrypted) = match key_file::read_public(&self.file)? {
+            Some(key) => (key, false),
+            None => (
+                passphrase::open(&self.file)?.public(),
+                key_file::is_encrypted(&self.file)?,
+            ),
+        };
+        let json = json!({"public": key.to_string(), "file": self.file, "encrypted": encrypted});
+        output.data(&json, key)
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct List {
 pub(crate) struct Add {
     /// The member's name, unique in the network.
     name: String,
-    /// The member's key: a key file, or the public key in hex.
+    /// The member's public key: 64 hex digits, a public key file (PEM or hex), or a private key file.
     #[arg(value_name = "FILE|HEX")]
     member_key: String,
     /// A role for the member; namespace permissions are granted to roles. Can be repeated.
@@ -62,7 +62,7 @@ pub(crate) struct Revoke {
 pub(crate) struct Rotate {
     /// The member's name.
     name: String,
-    /// The new key: a key file, or the public key in hex.
+    /// The new public key: 64 hex digits, a public key file (PEM or hex), or a private key file.
     #[arg(value_name = "FILE|HEX")]
     member_key: String,
     #[command(flatten)]

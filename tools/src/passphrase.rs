@@ -28,12 +28,19 @@ pub(crate) fn open(path: &Path) -> Result<SecretKey, Failure> {
     Ok(key_file::read(path, Some(&passphrase))?)
 }
 
-/// A public key: in hex, or of a key file.
+/// Reads an argument that names a public key: 64 hex digits, a public key file, or a secret key file.
 pub(crate) fn public_key(text: &str) -> Result<PublicKey, Failure> {
-    if let Ok(key) = text.parse() {
+    if let Ok(key) = text.to_ascii_lowercase().parse() {
         return Ok(key);
     }
-    Ok(open(Path::new(text))?.public())
+    let path = Path::new(text);
+    if text.starts_with("ssh-") && text.contains(" AAAA") {
+        return Err(KeyFileError::OpenSshPublicKey { path: path.to_owned() }.into());
+    }
+    match key_file::read_public(path)? {
+        Some(key) => Ok(key),
+        None => Ok(open(path)?.public()),
+    }
 }
 
 /// A passphrase for a new key: from the environment, or asked for twice.

@@ -3,8 +3,11 @@
 //! Invariant: bytes are text exactly where they are UTF-8, else hex, so both forms read back to the same bytes. Leaves
 //! whole objects to the verbs, and texts for people to `quipu_ledger::shown`.
 
+use std::path::Path;
+
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
+use quipu_crypto::key_file;
 use quipu_genesis::text::write_time;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::operation::{Namespace, Version};
@@ -61,8 +64,19 @@ pub(crate) struct Contacts(pub(crate) Vec<Contact>);
 /// Reads `KEY@HOST:PORT`, or several with commas between; an empty variable of the environment means none.
 pub(crate) fn read_contacts(text: &str) -> Result<Contacts, String> {
     let named = text.split(',').filter(|text| !text.trim().is_empty());
-    let contacts = named.map(|text| Contact::try_from(text.trim().to_owned()));
+    let contacts = named.map(|text| read_contact(text.trim()));
     contacts.collect::<Result<_, _>>().map(Contacts)
+}
+
+/// Reads `KEY@HOST:PORT`. `KEY` is 64 hex digits, or the path of a public key file.
+pub(crate) fn read_contact(text: &str) -> Result<Contact, String> {
+    Contact::try_from(text.to_owned()).or_else(|error| {
+        let parts = text.rsplit_once('@').filter(|(file, _)| Path::new(file).is_file());
+        let (file, address) = parts.ok_or(error)?;
+        let key = key_file::read_public(Path::new(file)).map_err(|error| error.to_string())?;
+        let key = key.ok_or_else(|| format!("{file} is a private key; give the node's public key"))?;
+        Contact::try_from(format!("{key}@{address}"))
+    })
 }
 
 /// Reads `HEIGHT.POSITION`.

@@ -10,6 +10,7 @@
 
 mod decoding;
 mod key_file;
+mod key_file_formats;
 mod lattice;
 mod merkle;
 mod openssl;

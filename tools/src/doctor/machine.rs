@@ -1,9 +1,10 @@
-//! Keeps what `doctor` looks at on the machine: how many files the node may open, and memory.
+//! The checks of `doctor` on the machine: the open-file limit, memory, and the permissions of TLS keys.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use quipu_crypto::key_file;
 use quipu_node::config::ConfigFile;
 use rustix::process::{Resource, getrlimit};
 
@@ -14,7 +15,7 @@ const FILES: u64 = 65_536;
 /// Memory of a node beside cache and buffers: its queues, and what they need to work, MiB.
 const REST_MIB: u64 = 600;
 
-/// `lock`: the file that a running node holds.
+/// `lock` is the file in the node's directory that a running node holds a lock on.
 pub(super) fn examine(config: Option<&ConfigFile>, lock: &Path) -> Vec<Finding> {
     let running = holder(lock).and_then(|process| fs::read_to_string(format!("/proc/{process}/limits")).ok());
     let mut findings = vec![match running {
@@ -25,7 +26,29 @@ pub(super) fn examine(config: Option<&ConfigFile>, lock: &Path) -> Vec<Finding> 
         let wanted = config.memory.cache_mib.saturating_add(config.memory.write_buffers_mib);
         findings.push(memory(there, u64::try_from(wanted).unwrap_or(u64::MAX)));
     }
+    if let Some((config, dir)) = config.zip(lock.parent()) {
+        let listeners = [
+            config.http.as_ref().and_then(|http| http.tls.as_ref()),
+            config.operations.tls.as_ref(),
+        ];
+        findings.extend(
+            listeners
+                .into_iter()
+                .flatten()
+                .filter_map(|tls| exposed_key(&dir.join(&tls.key))),
+        );
+    }
     findings
+}
+
+/// A finding if other users have access to a TLS key. The node runs all the same.
+fn exposed_key(path: &Path) -> Option<Finding> {
+    let mode = fs::metadata(path).ok()?.mode() & 0o7777;
+    let path = path.display();
+    (!key_file::is_private_mode(mode)).then(|| {
+        let said = format!("{path} is accessible to other users (mode {mode:04o})");
+        Finding::doubtful("TLS key", said, format!("run: chmod 640 {path}"))
+    })
 }
 
 /// The process that holds the lock, as Linux lists them: `1: FLOCK ADVISORY WRITE PID MAJOR:MINOR:INODE 0 EOF`.

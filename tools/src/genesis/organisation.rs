@@ -18,11 +18,11 @@ use crate::passphrase::public_key;
 pub(crate) struct Organisation {
     /// The organisation's name, unique in the network.
     name: String,
-    /// The administrator's key: a key file, or the public key in hex.
+    /// The administrator's public key: 64 hex digits, a public key file (PEM or hex), or a private key file.
     #[arg(long, value_name = "FILE|HEX")]
     administrator: String,
-    /// A member who may send transactions, with optional roles: NAME=KEY or NAME=KEY:ROLE,ROLE, where KEY is a key file
-    /// or a public key in hex.
+    /// A member who may send transactions, with optional roles: NAME=KEY or NAME=KEY:ROLE,ROLE, where KEY is given as
+    /// for --administrator.
     #[arg(long = "member", value_name = "NAME=KEY[:ROLES]")]
     members: Vec<String>,
     /// The public file of a voting node, as written by `quipu-node init`.

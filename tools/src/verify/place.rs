@@ -13,11 +13,11 @@ use quipu_ledger::block::Block;
 use quipu_ledger::export;
 use quipu_ledger::verify::{Chain, Finding, Level, Source};
 use quipu_node::client::Endpoint;
-use quipu_node::config::Contact;
 
 use super::open_export;
 use super::remote::Remote;
 use crate::failure::{Exit, Failure};
+use crate::value::read_contact;
 
 /// A chain that somebody has.
 pub(super) enum Place {
@@ -46,7 +46,7 @@ impl Place {
             _ if path.exists() => Self::Export(path),
             Some(node) => Self::Node(node.into()),
             None => {
-                let contact = Contact::try_from(text.to_owned()).map_err(|_| {
+                let contact = read_contact(text).map_err(|_| {
                     let what = format!("{text} is neither a directory nor a file here, nor a node of the genesis");
                     Failure::general("no_store", what).hint("a node that came later is KEY@HOST:PORT")
                 })?;

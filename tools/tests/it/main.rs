@@ -29,6 +29,7 @@ mod cpu;
 mod environment;
 mod explorer;
 mod export;
+mod key_files;
 mod membership;
 mod network;
 mod operator;

@@ -1,0 +1,100 @@
+//! Finds the key in the bytes of a file.
+//!
+//! PEM is read as leniently as OpenSSL reads it (see also the "lax" grammar in RFC 7468, section 3): text and other
+//! blocks around the key, a byte order mark, any line ending and any line width are accepted.
+
+use base64ct::{Base64, Encoding as _};
+use pkcs8::{EncryptedPrivateKeyInfoRef, PrivateKeyInfoRef};
+use zeroize::Zeroizing;
+
+use crate::key::PublicKey;
+
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// How the first line of an SSH public key begins.
+const SSH_PUBLIC_PREFIXES: [&[u8]; 5] = [b"ssh-", b"ecdsa-sha2-", b"sk-ssh-", b"sk-ecdsa-", b"---- BEGIN SSH2 "];
+
+/// What a file contains.
+pub(super) enum Content {
+    /// A PKCS#8 private key in DER.
+    Private { der: Zeroizing<Vec<u8>>, encrypted: bool },
+    /// An Ed25519 public key.
+    Public(PublicKey),
+    /// A key of another algorithm.
+    OtherAlgorithm,
+    /// A private key as `ssh-keygen` writes it.
+    OpenSshPrivate,
+    /// A public key as `ssh-keygen` writes it.
+    OpenSshPublic,
+    /// No key.
+    Unknown,
+}
+
+/// Returns the first private key in `bytes`, or else the first public key.
+pub(super) fn parse(bytes: &[u8]) -> Content {
+    let lines: Vec<&[u8]> = lines(bytes).collect();
+    let mut public = None;
+    for (label, body) in blocks(&lines) {
+        match label {
+            b"PRIVATE KEY" | b"ENCRYPTED PRIVATE KEY" => {
+                let encrypted = label.starts_with(b"ENCRYPTED");
+                return base64(body).map_or(Content::Unknown, |der| Content::Private { der, encrypted });
+            }
+            b"OPENSSH PRIVATE KEY" => return Content::OpenSshPrivate,
+            b"PUBLIC KEY" => public = public.or_else(|| base64(body).map(|der| public_key(&der))),
+            _ if label.ends_with(b" PRIVATE KEY") => return Content::OtherAlgorithm,
+            _ => {}
+        }
+    }
+    public.unwrap_or_else(|| without_pem(bytes, &lines))
+}
+
+/// The lines that are not blank, trimmed. Files that were concatenated can have a byte order mark on any line.
+fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    bytes
+        .split(|byte| matches!(byte, b'\n' | b'\r'))
+        .map(|line| line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line).trim_ascii())
+        .filter(|line| !line.is_empty())
+}
+
+/// The label and the body lines of each complete PEM block.
+fn blocks<'a>(lines: &'a [&'a [u8]]) -> impl Iterator<Item = (&'a [u8], &'a [&'a [u8]])> {
+    let label = |line: &'a [u8], prefix: &[u8]| line.strip_prefix(prefix)?.strip_suffix(b"-----");
+    let sections = lines.chunk_by(|_, next| !next.starts_with(b"-----BEGIN "));
+    sections.filter_map(move |section| {
+        let (first, rest) = section.split_first()?;
+        let name = label(first, b"-----BEGIN ")?;
+        let end = rest.iter().position(|line| label(line, b"-----END ") == Some(name))?;
+        Some((name, rest.get(..end)?))
+    })
+}
+
+fn base64(body: &[&[u8]]) -> Option<Zeroizing<Vec<u8>>> {
+    let mut bytes = Zeroizing::new(body.concat());
+    bytes.retain(|byte| !byte.is_ascii_whitespace());
+    let length = Base64::decode_in_place(&mut bytes).ok()?.len();
+    bytes.truncate(length);
+    Some(bytes)
+}
+
+fn public_key(der: &[u8]) -> Content {
+    PublicKey::from_spki_der(der).map_or(Content::OtherAlgorithm, Content::Public)
+}
+
+/// Recognises DER, a public key in hex, and an SSH public key.
+fn without_pem(bytes: &[u8], lines: &[&[u8]]) -> Content {
+    let encrypted = EncryptedPrivateKeyInfoRef::try_from(bytes).is_ok();
+    if encrypted || PrivateKeyInfoRef::try_from(bytes).is_ok() {
+        let der = Zeroizing::new(bytes.to_vec());
+        return Content::Private { der, encrypted };
+    }
+    if let Some(key) = PublicKey::from_spki_der(bytes) {
+        return Content::Public(key);
+    }
+    let mut key = [0; 32];
+    match lines {
+        [line] if hex::decode_to_slice(line, &mut key).is_ok() => Content::Public(PublicKey::from_bytes(key)),
+        [first, ..] if SSH_PUBLIC_PREFIXES.iter().any(|prefix| first.starts_with(prefix)) => Content::OpenSshPublic,
+        _ => Content::Unknown,
+    }
+}

@@ -1,0 +1,87 @@
+//! Key files from other tools, and with the modes that secret stores give them, on the command line.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use crate::run::network::Network;
+use crate::run::{quipu, said, text};
+
+fn openssl(dir: &Path, arguments: &str) {
+    said(Command::new("openssl").args(arguments.split(' ')).current_dir(dir)).expect(0);
+}
+
+fn chmod(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+/// Creates `NAME.key`, and its public key as `NAME.pem` and `NAME.hex`. Returns the public key.
+fn generate(dir: &Path, name: &str) -> String {
+    let key = quipu(dir, &["key", "generate", &format!("{name}.key")]).expect(0).out;
+    fs::write(dir.join(format!("{name}.hex")), &key).unwrap();
+    openssl(dir, &format!("pkey -in {name}.key -pubout -out {name}.pem"));
+    key.trim().to_owned()
+}
+
+#[test]
+fn an_organisation_is_described_with_public_key_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let keys = [generate(dir, "admin"), generate(dir, "clerk")];
+    let organisation = |administrator: &str| {
+        let words = ["genesis", "organisation", "acme", "--out", "acme.toml"];
+        let keys = ["--administrator", administrator, "--member", "clerk=clerk.hex:writer"];
+        quipu(dir, &[&words[..], &keys].concat())
+    };
+    let ssh = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5 user@host";
+    fs::write(dir.join("id_ed25519.pub"), ssh).unwrap();
+    for argument in ["id_ed25519.pub", ssh] {
+        let error = organisation(argument).expect(1).err;
+        assert!(error.contains("OpenSSH format"), "{error}");
+    }
+    organisation("admin.pem").expect(0);
+    let written = fs::read_to_string(dir.join("acme.toml")).unwrap();
+    assert!(keys.iter().all(|key| written.contains(key)), "{written}");
+    assert_eq!(quipu(dir, &["key", "show", "admin.pem"]).expect(0).out.trim(), keys[0]);
+}
+
+#[test]
+fn a_network_works_with_public_key_files_and_group_readable_keys() {
+    let network = Network::up(1);
+    let dir = network.dir();
+    generate(dir, "old");
+    generate(dir, "new");
+    let add = ["member", "add", "clerk", "old.pem", "--role", "writer"];
+    network.quipu(&add).expect(0);
+    network.quipu(&["member", "rotate", "clerk", "new.hex"]).expect(0);
+    chmod(&dir.join("new.key"), 0o440);
+    network.quipu(&["tx", "put", "a", "1", "--key", "new.key"]).expect(0);
+
+    openssl(dir, "pkey -in node1/node.key -pubout -out node1.pem");
+    let nodes = network.quipu(&["node", "list"]).expect(0).json();
+    let contact = format!("node1.pem@{}", text(&nodes["nodes"][0]["address"]));
+    network.quipu(&["get", "a", "--contact", &contact]).expect(0);
+    let verify = ["verify", &contact, "--genesis", "genesis.toml", "--key", "new.key"];
+    network.quipu(&verify).expect(0);
+
+    network.down();
+    openssl(dir, "req -x509 -subj /CN=test -key old.key -out node1/tls.pem");
+    let config = fs::read_to_string(dir.join("node1/node.toml")).unwrap();
+    let tls = "[http.tls]\ncertificate = \"tls.pem\"\nkey = \"../old.key\"\n";
+    fs::write(dir.join("node1/node.toml"), format!("{config}\n{tls}")).unwrap();
+    let verdict = |check: &str| {
+        let report = network.quipu(&["doctor", "node1"]).json();
+        let found = report["checks"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|found| found["check"] == check);
+        found.map(|found| text(&found["verdict"]))
+    };
+    chmod(&dir.join("node1/node.key"), 0o440);
+    chmod(&dir.join("old.key"), 0o644);
+    assert_eq!(verdict("TLS key").as_deref(), Some("doubtful"));
+    chmod(&dir.join("node1/node.key"), 0o660);
+    assert_eq!(verdict("configuration").as_deref(), Some("wrong"));
+}
