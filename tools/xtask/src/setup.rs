@@ -97,6 +97,8 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
     if purpose == Purpose::Tests {
         environment.extend(python::environment(&target));
         path.extend(interpreters(&target));
+        let nginx = fetched::nginx(&target).filter(|program| program.is_absolute());
+        path.extend(nginx.and_then(|program| program.parent().map(Path::to_owned)));
     }
     environment.push(path_with(&path));
     Ok(environment)

@@ -30,6 +30,19 @@ pub(crate) fn promtool(target: &Path) -> Option<PathBuf> {
     find("promtool", &unpacked(target).join("usr/bin"))
 }
 
+/// nginx. Its directory is often not on the `PATH`, and it prints its version to standard error.
+pub(super) fn nginx(target: &Path) -> Option<PathBuf> {
+    let places = [
+        "nginx".into(),
+        "/usr/sbin/nginx".into(),
+        target.join("nginx/usr/sbin/nginx"),
+    ];
+    places.into_iter().find(|program: &PathBuf| {
+        let output = Command::new(program).arg("-v").output();
+        output.is_ok_and(|output| output.status.success())
+    })
+}
+
 fn find(name: &str, folder: &Path) -> Option<PathBuf> {
     let places = [PathBuf::from(name), folder.join(name)];
     places
@@ -70,19 +83,27 @@ fn compile(package: &str, folder: &Path) {
     super::announced(cargo.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"));
 }
 
-/// Takes Debian's package apart instead of installing it: installed, it would run a server.
 pub(super) fn install_prometheus(target: &Path) {
-    let folder = unpacked(target);
-    if command::answer("apt-get", ["--version"]).is_none() || std::fs::create_dir_all(&folder).is_err() {
+    unpack("prometheus", &unpacked(target));
+}
+
+pub(super) fn install_nginx(target: &Path) {
+    unpack("nginx", &target.join("nginx"));
+}
+
+/// Unpacks a Debian package into `folder`. Installing it would start its server.
+fn unpack(package: &str, folder: &Path) {
+    if command::answer("apt-get", ["--version"]).is_none() || std::fs::create_dir_all(folder).is_err() {
         return;
     }
     if super::apt_is_ours() {
         super::apt(&["update", "-qq"]);
     }
-    let script = "apt-get download -qq prometheus && dpkg-deb --extract prometheus_*.deb . && rm prometheus_*.deb";
+    let script =
+        format!("apt-get download -qq {package} && dpkg-deb --extract {package}_*.deb . && rm {package}_*.deb");
     super::announced(
         Command::new("sh")
-            .args(["-c", script])
+            .args(["-c", &script])
             .current_dir(folder)
             .stderr(Stdio::null()),
     );

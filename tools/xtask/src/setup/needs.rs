@@ -165,6 +165,18 @@ pub(super) const TESTS: &[Need] = &[
         )),
         optional: true,
     },
+    Need {
+        name: "nginx",
+        why: "is the reverse proxy in tests of the HTTP API",
+        advice: "put nginx on the PATH",
+        find: |target| location(fetched::nginx(target)),
+        package: None,
+        install: Some((
+            "by unpacking Debian's package into the target folder",
+            fetched::install_nginx,
+        )),
+        optional: true,
+    },
 ];
 
 /// An optional need that only a system package provides.
