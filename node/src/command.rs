@@ -4,6 +4,7 @@
 
 mod documents;
 mod recover;
+mod signals;
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
@@ -13,7 +14,8 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
 use quipu_node::config::{NEXT_PUBLIC_FILE, PUBLIC_FILE};
-use quipu_node::logs::LogFilter;
+use quipu_node::logs::{self, LogFilter};
+use quipu_node::reload::Reloader;
 use quipu_node::run::Ended;
 use quipu_node::{init, network, start};
 
@@ -36,7 +38,8 @@ enum Command {
     /// Create a node directory: key, incarnation (the identifier of this installation), configuration and the public
     /// file for the genesis
     Init(Init),
-    /// Run a node from its directory until SIGTERM or SIGINT
+    /// Run a node from its directory until SIGTERM or SIGINT; SIGHUP reloads TLS certificates, tokens and the log
+    /// filter
     Run {
         /// The node's directory, which must contain the network's genesis.toml
         #[arg(long)]
@@ -192,14 +195,19 @@ impl Init {
 }
 
 fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> anyhow::Result<()> {
-    let prepared = start::prepare(dir, passphrase)?;
-    let logs = LogFilter::begin(&prepared.config, log)?;
+    signals::ignore_harmless();
+    let runtime = network::runtime().context("the runtime could not be started")?;
+    // Before the configuration is read, so that no later change to it is missed.
+    let hangups = runtime.block_on(async { signals::hangups() })?;
+    let mut prepared = start::prepare(dir, passphrase)?;
+    let logs = LogFilter::begin_queued(&prepared.config, log)?;
+    let reloader = Reloader::attach(&mut prepared, logs.clone(), log)?;
+    runtime.spawn(signals::reload_on(hangups, reloader));
     if let Err(error) = rlimit::increase_nofile_limit(OPEN_FILES) {
         tracing::warn!(%error, "the limit of open files could not be raised");
     }
-    let runtime = network::runtime().context("the runtime could not be started")?;
     let ended = runtime.block_on(async {
-        let stop = stop_signal()?;
+        let stop = signals::stop()?;
         start::run(prepared, logs, stop).await.map_err(anyhow::Error::from)
     });
     runtime.shutdown_timeout(std::time::Duration::from_secs(2));
@@ -216,23 +224,12 @@ fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> an
 /// only where that fails.
 fn begin_again() -> anyhow::Error {
     use std::os::unix::process::CommandExt as _;
+    logs::flush();
+    signals::ignore_harmless();
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "quipu-node".into());
     let mut again = std::process::Command::new("/proc/self/exe");
     anyhow::Error::from(again.arg0(name).args(arguments).exec()).context("the node could not begin again")
-}
-
-/// Resolves at the first SIGTERM or SIGINT.
-fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut terminate = signal(SignalKind::terminate()).context("SIGTERM cannot be waited for")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("SIGINT cannot be waited for")?;
-    Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    })
 }
 
 fn say(text: &str) -> anyhow::Result<()> {
@@ -242,7 +239,7 @@ fn say(text: &str) -> anyhow::Result<()> {
 /// Tells on stderr what went wrong.
 #[must_use]
 pub(crate) fn report(error: &anyhow::Error) -> ExitCode {
-    let _nowhere_to_say = writeln!(io::stderr().lock(), "quipu-node: {}", told(error));
+    logs::print_line(&format!("quipu-node: {}", told(error)));
     ExitCode::FAILURE
 }
 

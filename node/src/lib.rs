@@ -108,6 +108,7 @@ pub mod passage;
 pub mod peer_protocol;
 pub mod pool;
 pub mod prune;
+pub mod reload;
 pub mod replica;
 pub mod reply;
 pub mod request_file;

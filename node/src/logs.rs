@@ -1,14 +1,19 @@
-//! Keeps the logs of a process: how they are written, and which of them, which can be changed while it runs.
+//! Logging to standard error, with a filter that can be changed while the process runs.
 //!
-//! Invariant: a filter that cannot be read changes nothing.
+//! A filter that cannot be parsed changes nothing.
+
+mod queue;
 
 use std::fmt;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::reload::Handle;
 
+pub(crate) use self::queue::dropped_lines;
+pub use self::queue::{flush, print_line};
 use crate::config::{ConfigFile, LogFormat};
 
 /// Longest filter, bytes.
@@ -51,15 +56,37 @@ impl fmt::Debug for LogFilter {
 }
 
 impl LogFilter {
-    /// Begins the logs of this process, on standard error; `filter` counts before that of the configuration.
+    /// Starts logging to standard error. `filter` overrides that of the configuration. The thread that logs a line
+    /// writes it, and blocks if standard error does; see [`Self::begin_queued`].
     ///
     /// # Errors
-    /// Where the filter is none, or logs were begun before.
+    /// If the filter is invalid, or logging was started before.
     pub fn begin(config: &ConfigFile, filter: Option<&str>) -> Result<Self, LogError> {
+        Self::install(config, filter, io::stderr)
+    }
+
+    /// Like [`Self::begin`], but log lines and panic messages go through a bounded queue, so logging never blocks.
+    /// Call [`flush`] before the process exits.
+    ///
+    /// # Errors
+    /// If the filter is invalid, logging was started before, or no thread can be started.
+    pub fn begin_queued(config: &ConfigFile, filter: Option<&str>) -> Result<Self, LogError> {
+        queue::start().map_err(|error| LogError::SetUp(error.to_string()))?;
+        let logs = Self::install(config, filter, || queue::LineWriter)?;
+        queue::capture_panics();
+        Ok(logs)
+    }
+
+    fn install<W>(config: &ConfigFile, filter: Option<&str>, writer: W) -> Result<Self, LogError>
+    where
+        W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
+    {
         let text = filter.unwrap_or(&config.log);
         let logs = tracing_subscriber::fmt()
             .with_env_filter(read(text)?)
-            .with_writer(io::stderr)
+            // It would report a failed write with `eprintln!`, which panics if that fails too.
+            .log_internal_errors(false)
+            .with_writer(writer)
             .with_ansi(false);
         let (begun, reload) = match config.log_format {
             LogFormat::Text => {

@@ -1,7 +1,7 @@
 //! # quipu-node: the daemon
 //!
 //! Thin: reads the command line, sets up logs and signals, and calls `init`, `start` or the check of a configuration.
-#![forbid(unsafe_code)]
+// tidy(unsafe): `command::signals` ignores two signals through libc; the lint table denies unsafe code elsewhere
 
 mod command;
 
@@ -15,8 +15,18 @@ use clap::Parser;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Writes the queued log lines when `main` returns or unwinds.
+struct FlushLogs;
+
+impl Drop for FlushLogs {
+    fn drop(&mut self) {
+        quipu_node::logs::flush();
+    }
+}
+
 fn main() -> ExitCode {
     let command = command::Cli::parse();
+    let _flush = FlushLogs;
     match command.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => command::report(&error),

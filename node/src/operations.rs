@@ -17,10 +17,9 @@ pub mod supervisor;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
@@ -32,18 +31,17 @@ use tokio::sync::watch;
 
 pub use self::config::Operations;
 use self::health::{Failing, Health};
+use crate::http::credentials::Credentials;
 use crate::http::guard::Guard;
-use crate::http::problem::{INTERNAL, Kind, Problem, SLOW, TOO_LARGE};
+use crate::http::problem::{INTERNAL, Kind, Problem};
 use crate::http::visitors::{Visitor, Visitors};
-use crate::http::{self, HttpError, listener};
+use crate::http::{self, HttpError, Proxy, body, listener};
 use crate::logs::{LogFilter, MAX_FILTER_BYTES};
 
 /// Most connections at a time; one address alone gets half of them.
 const CONNECTIONS: usize = 128;
 /// Most requests of one address a second.
 const REQUESTS: u32 = 100;
-/// How long the text of a log filter may take to arrive.
-const PATIENCE: Duration = Duration::from_secs(5);
 
 const NOTHING: Kind = (
     "no_route",
@@ -79,20 +77,36 @@ impl Server {
     /// # Errors
     /// Where the address cannot be listened on, or certificate and key cannot be used.
     pub fn start(config: &Operations, dir: &Path, health: Health, logs: LogFilter) -> Result<Option<Self>, HttpError> {
+        Self::start_with(config, dir, health, logs, None)
+    }
+
+    /// Like [`Self::start`]. If `credentials` are given, they are used instead of those in `config`.
+    pub(crate) fn start_with(
+        config: &Operations,
+        dir: &Path,
+        health: Health,
+        logs: LogFilter,
+        credentials: Option<Credentials>,
+    ) -> Result<Option<Self>, HttpError> {
         let Some(settings) = config.listener() else {
             return Ok(None);
         };
-        let tls = settings.tls.as_ref().map(|tls| http::acceptor(dir, tls)).transpose()?;
+        let credentials = credentials.map_or_else(|| Credentials::load(dir, &settings), Ok)?;
         let (address, listener) = http::open(settings.listen)?;
         let known = Known {
             health,
             logs,
-            guard: Arc::new(Guard::new(&settings)),
+            guard: Arc::new(Guard::new(&settings, credentials.clone())),
             visitors: Arc::new(Visitors::new(CONNECTIONS, REQUESTS)),
         };
         let (stop, stopped) = watch::channel(false);
-        let visitors = Arc::clone(&known.visitors);
-        tokio::spawn(listener::serve(listener, tls, visitors, routes(known), stopped));
+        let site = listener::Site {
+            credentials,
+            proxy: Proxy::default(),
+            visitors: Arc::clone(&known.visitors),
+            router: routes(known),
+        };
+        tokio::spawn(listener::serve(listener, site, stopped));
         tracing::info!(%address, "operators can ask");
         Ok(Some(Self {
             address,
@@ -195,8 +209,6 @@ async fn set_filter(State(known): State<Known>, visitor: Visitor, request: Reque
 }
 
 async fn read(body: Body) -> Result<String, Problem> {
-    let read = tokio::time::timeout(PATIENCE, to_bytes(body, MAX_FILTER_BYTES)).await;
-    let bytes = read.map_err(|_| Problem::new(SLOW, format!("the filter was not here after {PATIENCE:?}")))?;
-    let bytes = bytes.map_err(|_| Problem::new(TOO_LARGE, format!("a filter has at most {MAX_FILTER_BYTES} bytes")))?;
-    String::from_utf8(bytes.into()).map_err(|error| Problem::new(NO_FILTER, error.to_string()))
+    let bytes = body::read_with(body, MAX_FILTER_BYTES, |_| Ok(())).await?;
+    String::from_utf8(bytes).map_err(|error| Problem::new(NO_FILTER, error.to_string()))
 }

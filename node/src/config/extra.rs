@@ -7,9 +7,10 @@ use toml::Spanned;
 use toml::de::{DeTable, Deserializer};
 
 use super::{ConfigFile, Timing};
+use crate::http::Proxy;
 
 /// The name of each field of [`ExtraSections`].
-const SECTIONS: &[&str] = &["timing"];
+const SECTIONS: &[&str] = &["timing", "proxy"];
 
 /// The sections of `node.toml` that [`ConfigFile`] does not have. Each is optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,11 +19,14 @@ const SECTIONS: &[&str] = &["timing"];
 pub struct ExtraSections {
     /// Election and heartbeat times.
     pub timing: Timing,
+    /// Reverse proxies in front of the HTTP API.
+    pub proxy: Proxy,
 }
 
 impl ExtraSections {
     pub(super) fn check(&self) -> Result<(), String> {
-        self.timing.check()
+        self.timing.check()?;
+        self.proxy.check()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Keeps how the body of a request is read: within a length and a time, whoever sends it.
+//! Reads the body of a request, with a size limit and a timeout for lack of progress.
 
 use std::time::Duration;
 
@@ -6,12 +6,13 @@ use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, header};
 use futures_util::StreamExt as _;
 use serde::de::DeserializeOwned;
+use tokio::time::timeout;
 
 use super::problem::{Problem, SLOW, TOO_LARGE, WRONG_TYPE};
 use super::visitors::Room;
 
-/// How long a body may take to arrive.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Longest time without a byte of the body. A slow upload may take longer in total.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a body is, as its sender says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,23 +41,28 @@ pub(super) fn kind(headers: &HeaderMap) -> Result<Kind, Problem> {
 
 /// Reads a body of at most `most` bytes. `room` grows with it: whoever sends little at a time holds little.
 pub(super) async fn read(body: Body, most: usize, room: &mut Room) -> Result<Vec<u8>, Problem> {
+    read_with(body, most, |bytes| room.hold(bytes)).await
+}
+
+/// Reads a body of at most `most` bytes. `reserve` is called with each length that the body grows to.
+pub(crate) async fn read_with(
+    body: Body,
+    most: usize,
+    mut reserve: impl FnMut(usize) -> Result<(), Problem>,
+) -> Result<Vec<u8>, Problem> {
+    let stalled = |_| Problem::new(SLOW, format!("no byte of the body arrived for {IDLE_TIMEOUT:?}"));
     let mut stream = body.into_data_stream();
     let mut read = Vec::new();
-    let whole = async {
-        while let Some(piece) = stream.next().await {
-            let piece: Bytes = piece.map_err(|error| Problem::invalid(format!("the body broke off: {error}")))?;
-            if read.len().saturating_add(piece.len()) > most {
-                return Err(Problem::new(TOO_LARGE, format!("the body has more than {most} bytes")));
-            }
-            room.hold(read.len().saturating_add(piece.len()))?;
-            read.extend_from_slice(&piece);
+    while let Some(piece) = timeout(IDLE_TIMEOUT, stream.next()).await.map_err(stalled)? {
+        let piece: Bytes = piece.map_err(|error| Problem::invalid(format!("the body broke off: {error}")))?;
+        let length = read.len().saturating_add(piece.len());
+        if length > most {
+            return Err(Problem::new(TOO_LARGE, format!("the body has more than {most} bytes")));
         }
-        Ok(())
-    };
-    match tokio::time::timeout(PATIENCE, whole).await {
-        Ok(read_whole) => read_whole.map(|()| read),
-        Err(_) => Err(Problem::new(SLOW, format!("the body was not here after {PATIENCE:?}"))),
+        reserve(length)?;
+        read.extend_from_slice(&piece);
     }
+    Ok(read)
 }
 
 /// Reads JSON of a certain form.

@@ -8,10 +8,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
 use quipu_crypto::id::Height;
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::membership::Membership;
@@ -22,12 +24,13 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use super::Api;
 use super::asked::{Asked, namespace};
 use super::chain::Seen;
+use super::credentials::Grant;
 use super::feed::{Filter, Subscription};
 use super::forms::{Number, read_place};
 use super::problem::{NOT_FOUND, Problem};
 use super::visitors::{SMALL, Visitor};
 
-/// How often a quiet stream shows that it lives.
+/// Interval of the heartbeat on a quiet stream. It is well below the read timeouts of proxies (nginx: 60 s).
 const BEAT: Duration = Duration::from_secs(15);
 /// Bytes of events that are made at a time, but for an event that is longer.
 const PIECE: usize = SMALL / 2;
@@ -72,6 +75,7 @@ enum Kinds {
 pub(super) async fn follow(
     State(api): State<Api>,
     visitor: Visitor,
+    Extension(grant): Extension<Grant>,
     mut asked: Asked,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -108,7 +112,13 @@ pub(super) async fn follow(
         let piece = follower.next().await?;
         Some((Ok::<_, std::convert::Infallible>(piece), follower))
     });
-    Ok(([(header::CONTENT_TYPE, "text/event-stream")], Body::from_stream(events)).into_response())
+    let events = Body::from_stream(events.take_until(grant.revoked()));
+    // Without the second header, nginx holds events back until they fill its buffer.
+    let headers = [
+        (header::CONTENT_TYPE.as_str(), "text/event-stream"),
+        ("x-accel-buffering", "no"),
+    ];
+    Ok((headers, events).into_response())
 }
 
 /// What a subscriber is told next.

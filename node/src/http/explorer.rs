@@ -14,11 +14,7 @@ const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/explorer.rs"
 
 /// Whatever is no route of the API: a file of the explorer, or nothing.
 pub(super) async fn serve(request: Request) -> Response {
-    let name = match request.uri().path().trim_start_matches('/') {
-        "" => "index.html",
-        name => name,
-    };
-    let Some((name, bytes)) = FILES.iter().find(|(known, _)| *known == name) else {
+    let Some((name, bytes)) = file(request.uri().path()) else {
         return Problem::new(NO_ROUTE, format!("'{}' is no path of this node", request.uri().path())).into_response();
     };
     if request.method() != Method::GET && request.method() != Method::HEAD {
@@ -27,7 +23,16 @@ pub(super) async fn serve(request: Request) -> Response {
     }
     // A node of another version has other files under the same names.
     let headers = [(header::CONTENT_TYPE, kind(name)), (header::CACHE_CONTROL, "no-cache")];
-    (headers, *bytes).into_response()
+    (headers, bytes).into_response()
+}
+
+/// The name and the bytes of the explorer's file at `path`.
+pub(super) fn file(path: &str) -> Option<(&'static str, &'static [u8])> {
+    let name = match path.trim_start_matches('/') {
+        "" => "index.html",
+        name => name,
+    };
+    FILES.iter().copied().find(|(known, _)| *known == name)
 }
 
 fn kind(name: &str) -> &'static str {

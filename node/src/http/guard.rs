@@ -1,9 +1,9 @@
-//! Keeps who may call: under which names, from which web sites, with which token.
+//! Access control: the Host and Origin checks, bearer tokens, and login sessions.
 //!
-//! Every web page that a user of this machine opens can send requests to 127.0.0.1, also under a name of its own that
-//! it has pointed there. Invariants: a name that nobody allowed is refused, and so is a foreign origin, whatever is
-//! asked; where there are tokens, nothing of the ledger is told without one. `EventSource` cannot send a token, so a
-//! page logs in for a cookie that no script can read and no other site can use. Only hashes of secrets are compared.
+//! Any web page can send requests to 127.0.0.1, also under a name of its own that resolves there (DNS rebinding). So
+//! an unknown host name is refused, and so is a foreign origin for everything but the explorer's static files. If
+//! there are tokens, nothing of the ledger is served without one. `EventSource` cannot send a token, so a page logs in
+//! for a cookie that no script can read and no other site can use. Only hashes of secrets are compared.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -18,10 +18,11 @@ use axum::response::{IntoResponse as _, Response};
 use quipu_crypto::random;
 use ring::digest::{SHA256, digest};
 
-use super::Api;
+use super::credentials::{Credentials, Grant};
 use super::problem::{FOREIGN_ORIGIN, INTERNAL, Problem, UNAUTHORISED, WRONG_HOST};
-use super::settings::{Settings, Token};
+use super::settings::Settings;
 use super::visitors::Visitor;
+use super::{Api, explorer};
 
 /// Name of the cookie.
 pub(super) const COOKIE: &str = "quipu_session";
@@ -29,6 +30,8 @@ pub(super) const COOKIE: &str = "quipu_session";
 const SESSION: Duration = Duration::from_secs(12 * 3600);
 /// Most logins at a time; the oldest one goes first.
 const MAX_SESSIONS: usize = 1024;
+/// Most session cookies of one request that are looked at.
+const MAX_SESSION_COOKIES: usize = 8;
 /// What browsers are told about every answer. Pages run only what comes from here, and nobody frames them.
 const HEADERS: [(HeaderName, &str); 6] = [
     (
@@ -46,27 +49,35 @@ const HEADERS: [(HeaderName, &str); 6] = [
 
 type Fingerprint = [u8; 32];
 
-/// See the module.
+/// Decides which requests a listener serves.
 pub(crate) struct Guard {
-    scheme: &'static str,
+    has_tls: bool,
     hosts: Vec<String>,
     origins: Vec<String>,
-    tokens: Vec<Token>,
-    sessions: Mutex<VecDeque<(Fingerprint, Instant)>>,
+    credentials: Credentials,
+    /// The newest first.
+    sessions: Mutex<VecDeque<Session>>,
+}
+
+/// A login. It ends early if the token that it was made with is revoked.
+struct Session {
+    cookie: Fingerprint,
+    expires: Instant,
+    grant: Grant,
 }
 
 impl Guard {
-    pub(crate) fn new(settings: &Settings) -> Self {
+    pub(crate) fn new(settings: &Settings, credentials: Credentials) -> Self {
         Self {
-            scheme: if settings.tls.is_some() { "https" } else { "http" },
+            has_tls: settings.tls.is_some(),
             hosts: settings.hosts.clone(),
             origins: settings.origins.clone(),
-            tokens: settings.tokens.clone(),
+            credentials,
             sessions: Mutex::default(),
         }
     }
 
-    /// Whether this node is called so, and from where it may be.
+    /// Checks the `Host` and `Origin` headers.
     fn check_page(&self, request: &Parts) -> Result<(), Problem> {
         let mut named = request.headers.get_all(header::HOST).iter();
         let host = match (request.uri.authority(), named.next(), named.next()) {
@@ -81,16 +92,30 @@ impl Guard {
             return Ok(());
         };
         let origin = origin.to_str().unwrap_or_default();
-        let own = origin
-            .strip_prefix(self.scheme)
-            .and_then(|rest| rest.strip_prefix("://"));
-        if own.is_some_and(|own| own.eq_ignore_ascii_case(host)) || self.origins.iter().any(|known| known == origin) {
+        // Browsers send `Origin` for module scripts. The files are public, and the same on every node.
+        let is_static = request.method.is_safe() && explorer::file(request.uri.path()).is_some();
+        let is_listed = self.origins.iter().any(|known| known == origin);
+        if is_static || is_listed || self.is_own_origin(origin, host, &request.headers) {
             return Ok(());
         }
         Err(Problem::new(
             FOREIGN_ORIGIN,
             format!("the request comes from a page of '{origin}'"),
         ))
+    }
+
+    /// Whether a page of `origin` was served from the address that it is calling, directly or through a proxy.
+    fn is_own_origin(&self, origin: &str, host: &str, headers: &HeaderMap) -> bool {
+        // A proxy may have replaced `Host`. Then the browser's own comparison counts, which no page can forge.
+        let same_origin = headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin");
+        match origin.split_once("://") {
+            // DNS rebinding fails here, because the proxy has no certificate for the foreign name.
+            Some(("https", authority)) => authority.eq_ignore_ascii_case(host) || same_origin,
+            Some(("http", authority)) if !self.has_tls => {
+                authority.eq_ignore_ascii_case(host) || (same_origin && self.is_called(authority))
+            }
+            _ => false,
+        }
     }
 
     /// A name needs somebody who may point it elsewhere; an address means what it says, and so does `localhost`.
@@ -105,78 +130,83 @@ impl Guard {
             || self.hosts.iter().any(|known| known.eq_ignore_ascii_case(name))
     }
 
-    /// Whether the caller shows a token, or the cookie that it got for one.
-    fn check_token(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        if self.tokens.is_empty() {
-            return Ok(());
+    /// Checks the caller's token, or the cookie that it got for one.
+    fn check_token(&self, headers: &HeaderMap) -> Result<Grant, Problem> {
+        if let Some(grant) = self.credentials.anonymous() {
+            return Ok(grant);
         }
         match bearer(headers)? {
-            Some(token) if self.knows(token) => Ok(()),
-            Some(_) => Err(unknown_token()),
-            None if session(headers).is_some_and(|session| self.has_session(session)) => Ok(()),
-            None => Err(Problem::new(UNAUTHORISED, "the request shows no token")),
+            Some(token) => self.holder(token).map(|(_, grant)| grant),
+            None => self
+                .find_session(headers)
+                .ok_or_else(|| Problem::new(UNAUTHORISED, "the request shows no token")),
         }
     }
 
-    fn knows(&self, token: &[u8]) -> bool {
-        self.holder(token).is_some()
-    }
-
-    fn holder(&self, token: &[u8]) -> Option<&Token> {
-        let shown = fingerprint(token);
-        self.tokens.iter().find(|known| known.sha256 == shown)
+    fn holder(&self, token: &[u8]) -> Result<(String, Grant), Problem> {
+        self.credentials.find(&fingerprint(token)).ok_or_else(unknown_token)
     }
 
     /// Who the caller is, where everybody may look and few may change: whoever shows a token, or a program on this
     /// machine that is no page of another site.
-    pub(crate) fn may_change(&self, visitor: Visitor, request: &Parts) -> Result<&str, Problem> {
+    pub(crate) fn may_change(&self, visitor: Visitor, request: &Parts) -> Result<String, Problem> {
         if let Some(token) = bearer(&request.headers)? {
-            let holder = self.holder(token).map(|known| known.name.as_str());
-            return holder.ok_or_else(unknown_token);
+            return self.holder(token).map(|(name, _)| name);
         }
         if !visitor.address().is_loopback() {
             let text = "without a token, only programs on the node's own machine may change this";
             return Err(Problem::new(UNAUTHORISED, text));
         }
-        self.check_page(request).map(|()| "a program on this machine")
+        self.check_page(request)
+            .map(|()| "a program on this machine".to_owned())
     }
 
-    fn has_session(&self, session: &[u8]) -> bool {
-        let (shown, now) = (fingerprint(session), Instant::now());
+    fn find_session(&self, headers: &HeaderMap) -> Option<Grant> {
+        let (shown, now) = (session_cookies(headers), Instant::now());
         let sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
-        sessions.iter().any(|(known, until)| *known == shown && *until > now)
+        let mut matching = sessions.iter().filter(|session| shown.contains(&session.cookie));
+        let valid = matching.find(|session| session.expires > now && session.grant.is_valid());
+        valid.map(|session| session.grant.clone())
     }
 
-    /// The cookie for whoever shows a token; none is needed where there are no tokens.
-    pub(super) fn log_in(&self, token: &[u8]) -> Result<Option<String>, Problem> {
-        if self.tokens.is_empty() {
+    /// Starts a session for a token, and returns its `Set-Cookie` value; `None` if the listener requires no token.
+    pub(super) fn log_in(&self, token: &[u8], headers: &HeaderMap) -> Result<Option<String>, Problem> {
+        if self.credentials.anonymous().is_some() {
             return Ok(None);
         }
-        if !self.knows(token) {
-            return Err(unknown_token());
-        }
+        let (_, grant) = self.holder(token)?;
         let drawn = random::bytes::<32>().map_err(|error| Problem::new(INTERNAL, error.to_string()))?;
-        let session = hex::encode(drawn);
-        let until = Instant::now().checked_add(SESSION).unwrap_or_else(Instant::now);
+        let secret = hex::encode(drawn);
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         sessions.truncate(MAX_SESSIONS.saturating_sub(1));
-        sessions.push_front((fingerprint(session.as_bytes()), until));
-        Ok(Some(self.cookie(&session, SESSION.as_secs())))
+        sessions.push_front(Session {
+            cookie: fingerprint(secret.as_bytes()),
+            expires: Instant::now().checked_add(SESSION).unwrap_or_else(Instant::now),
+            grant,
+        });
+        Ok(Some(self.cookie(&secret, SESSION.as_secs(), headers)))
     }
 
-    /// The cookie that takes the caller's away. Its login holds no longer.
+    /// Ends the caller's session, and returns the `Set-Cookie` value that deletes its cookie.
     pub(super) fn log_out(&self, headers: &HeaderMap) -> String {
-        if let Some(session) = session(headers) {
-            let gone = fingerprint(session);
-            let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
-            sessions.retain(|(known, _)| *known != gone);
-        }
-        self.cookie("", 0)
+        let shown = session_cookies(headers);
+        let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        sessions.retain(|session| !shown.contains(&session.cookie));
+        self.cookie("", 0, headers)
     }
 
-    fn cookie(&self, session: &str, seconds: u64) -> String {
-        let secure = if self.scheme == "https" { "; Secure" } else { "" };
-        format!("{COOKIE}={session}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}")
+    /// The cookie has no `Path`, so browsers limit it to the directory of `/login` (RFC 6265, section 5.1.4). Behind a
+    /// proxy, that is the node's sub-path.
+    fn cookie(&self, secret: &str, seconds: u64, headers: &HeaderMap) -> String {
+        // These headers need no trust: they only restrict the cookie of the caller that sends them.
+        let is_https = |name| {
+            headers
+                .get(name)
+                .is_some_and(|value| value.as_bytes().starts_with(b"https"))
+        };
+        let is_secure = self.has_tls || is_https("origin") || is_https("x-forwarded-proto");
+        let secure = if is_secure { "; Secure" } else { "" };
+        format!("{COOKIE}={secret}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}")
     }
 }
 
@@ -204,12 +234,15 @@ fn fingerprint(secret: &[u8]) -> Fingerprint {
     fingerprint
 }
 
-fn session(headers: &HeaderMap) -> Option<&[u8]> {
+/// The fingerprints of a request's session cookies. There are several if nodes share a host under nested paths.
+fn session_cookies(headers: &HeaderMap) -> Vec<Fingerprint> {
     let cookies = headers.get_all(header::COOKIE).iter();
     let cookies = cookies.flat_map(|cookies| cookies.as_bytes().split(|byte| *byte == b';'));
     cookies
-        .map(<[u8]>::trim_ascii)
-        .find_map(|cookie| cookie.strip_prefix(COOKIE.as_bytes())?.strip_prefix(b"="))
+        .filter_map(|cookie| cookie.trim_ascii().strip_prefix(COOKIE.as_bytes())?.strip_prefix(b"="))
+        .take(MAX_SESSION_COOKIES)
+        .map(fingerprint)
+        .collect()
 }
 
 /// Before everything else: the caller's pace, the name that it uses, and where it comes from.
@@ -230,9 +263,12 @@ pub(super) async fn every(State(api): State<Api>, visitor: Visitor, request: Req
 }
 
 /// Before everything that tells of the ledger: the token.
-pub(super) async fn members(State(api): State<Api>, request: Request, next: Next) -> Response {
+pub(super) async fn members(State(api): State<Api>, mut request: Request, next: Next) -> Response {
     match api.guard.check_token(request.headers()) {
-        Ok(()) => next.run(request).await,
+        Ok(grant) => {
+            request.extensions_mut().insert(grant);
+            next.run(request).await
+        }
         Err(problem) => problem.into_response(),
     }
 }
@@ -241,10 +277,11 @@ pub(super) async fn members(State(api): State<Api>, request: Request, next: Next
 mod tests {
     use axum::http;
 
+    use super::super::settings::Token;
     use super::*;
 
     fn guard() -> Guard {
-        Guard::new(&Settings {
+        let settings = Settings {
             hosts: vec!["node1.example.org".to_owned()],
             origins: vec!["https://app.example.org".to_owned()],
             tokens: vec![Token {
@@ -252,11 +289,12 @@ mod tests {
                 sha256: fingerprint(b"secret"),
             }],
             ..Settings::local(7400)
-        })
+        };
+        Guard::new(&settings, Credentials::load(".".as_ref(), &settings).unwrap())
     }
 
     fn request(headers: &[(HeaderName, &str)]) -> Parts {
-        let mut request = http::Request::new(());
+        let mut request = http::Request::get("/v1/status").body(()).unwrap();
         for (name, value) in headers {
             request.headers_mut().append(name.clone(), value.parse().unwrap());
         }
@@ -297,15 +335,27 @@ mod tests {
             guard().check_page(&request(&headers)).is_ok()
         };
         assert!(from("http://localhost:7400") && from("https://app.example.org"));
+        assert!(from("https://localhost:7400"), "a proxy has terminated TLS");
         for origin in [
             "null",
             "http://localhost:3000",
-            "https://localhost:7400",
+            "https://localhost:3000",
             "http://127.0.0.1:7400",
             "",
         ] {
             assert!(!from(origin), "{origin}");
         }
+    }
+
+    #[test]
+    fn a_plain_proxy_that_replaces_the_host_serves_only_pages_of_known_names() {
+        let from = |origin: &str, site: &str| {
+            let site = (HeaderName::from_static("sec-fetch-site"), site);
+            let headers = [(header::HOST, "127.0.0.1:7400"), (header::ORIGIN, origin), site];
+            guard().check_page(&request(&headers)).is_ok()
+        };
+        assert!(from("http://localhost:8080", "same-origin"));
+        assert!(!from("http://localhost:8080", "same-site") && !from("http://rebound.example", "same-origin"));
     }
 
     #[test]
@@ -317,10 +367,10 @@ mod tests {
         for wrong in ["Bearer secre", "Bearer ", "secret", "Basic secret"] {
             assert!(!shows(header::AUTHORIZATION, wrong), "{wrong}");
         }
-        assert!(guard.log_in(b"wrong").is_err());
-        let cookie = guard.log_in(b"secret").unwrap().unwrap();
+        assert!(guard.log_in(b"wrong", &HeaderMap::new()).is_err());
+        let cookie = guard.log_in(b"secret", &HeaderMap::new()).unwrap().unwrap();
         let cookie = cookie.split(';').next().unwrap();
-        assert!(shows(header::COOKIE, &format!("a=b; {cookie}")));
+        assert!(shows(header::COOKIE, &format!("a=b; {COOKIE}=other; {cookie}")));
         assert!(!shows(header::COOKIE, &format!("{COOKIE}=")));
         guard.log_out(&request(&[(header::COOKIE, cookie)]).headers);
         assert!(!shows(header::COOKIE, cookie));
@@ -331,7 +381,7 @@ mod tests {
         let guard = guard();
         let who = |from: &str, headers: &[(HeaderName, &str)]| {
             let visitor = Visitor::from(from.parse::<IpAddr>().unwrap());
-            guard.may_change(visitor, &request(headers)).ok().map(str::to_owned)
+            guard.may_change(visitor, &request(headers)).ok()
         };
         let named = |from: &str, host: &str| who(from, &[(header::HOST, host)]).is_some();
         for here in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {

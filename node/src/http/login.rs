@@ -52,7 +52,7 @@ pub(super) async fn log_in(
         return Err(Problem::new(WRONG_TYPE, "give the token as JSON: {\"token\": \"...\"}"));
     }
     let Login { token } = body::json(&body::read(body, MAX_BODY, &mut room).await?)?;
-    Ok(match api.guard.log_in(token.as_bytes())? {
+    Ok(match api.guard.log_in(token.as_bytes(), &headers)? {
         Some(cookie) => (StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response(),
         None => StatusCode::NO_CONTENT.into_response(),
     })

@@ -8,8 +8,9 @@
 
 mod asked;
 mod blocks;
-mod body;
+pub(crate) mod body;
 mod chain;
+pub(crate) mod credentials;
 mod events;
 mod explorer;
 mod feed;
@@ -23,8 +24,10 @@ mod network;
 mod openapi;
 mod paging;
 pub(crate) mod problem;
+mod proxy;
 pub mod settings;
 mod state;
+mod tls;
 mod transactions;
 pub(crate) mod visitors;
 
@@ -41,23 +44,23 @@ use axum::routing::{get, post};
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::SecretKey;
 use rustix::process::Resource;
-use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
-use tokio_rustls::TlsAcceptor;
 use tower_http::cors::{AllowOrigin, CorsLayer};
 
 use self::chain::Chain;
+use self::credentials::Credentials;
 use self::feed::Feed;
 use self::guard::Guard;
 use self::hashes::Hashes;
 use self::network::Neighbours;
 use self::problem::{Problem, WRONG_METHOD};
-use self::settings::{Settings, Tls};
+pub use self::proxy::Proxy;
+use self::settings::Settings;
+pub(crate) use self::tls::acceptor;
 use self::visitors::Visitors;
 use crate::client_protocol::{Answer, Call};
 use crate::client_service::ClientService;
@@ -140,11 +143,11 @@ impl Deref for Api {
 }
 
 impl Api {
-    fn new(settings: &Settings, about: About, service: Arc<ClientService>) -> Self {
+    fn new(settings: &Settings, credentials: Credentials, about: About, service: Arc<ClientService>) -> Self {
         let visitors = Visitors::new(most_connections(settings.max_connections), settings.requests_per_second);
         let executed = *service.status.watch_executed().borrow();
         Self(Arc::new(Parts {
-            guard: Guard::new(settings),
+            guard: Guard::new(settings, credentials),
             visitors: Arc::new(visitors),
             chain: Chain::new(Arc::clone(&service)),
             feed: Arc::new(Feed::new(executed)),
@@ -196,7 +199,19 @@ impl Http {
         about: About,
         service: Arc<ClientService>,
     ) -> Result<Self, HttpError> {
-        let tls = settings.tls.as_ref().map(|tls| acceptor(dir, tls)).transpose()?;
+        Self::start_with(settings, dir, about, service, None, Proxy::default())
+    }
+
+    /// Like [`Self::start`], behind `proxy`. If `credentials` are given, they are used instead of those in `settings`.
+    pub(crate) fn start_with(
+        settings: &Settings,
+        dir: &Path,
+        about: About,
+        service: Arc<ClientService>,
+        credentials: Option<Credentials>,
+        proxy: Proxy,
+    ) -> Result<Self, HttpError> {
+        let credentials = credentials.map_or_else(|| Credentials::load(dir, settings), Ok)?;
         let runtime = Builder::new_multi_thread()
             .worker_threads(THREADS)
             .max_blocking_threads(STAND_INS)
@@ -214,13 +229,17 @@ impl Http {
                 return Err(error);
             }
         };
-        let api = Api::new(settings, about, service);
+        let api = Api::new(settings, credentials.clone(), about, service);
         let (stop, stopped) = watch::channel(false);
         let feed = Arc::clone(&api.feed);
         runtime.spawn(Feed::run(api.clone()));
-        let router = router(settings, &api);
-        let visitors = Arc::clone(&api.visitors);
-        let serving = runtime.spawn(listener::serve(listener, tls, visitors, router, stopped));
+        let site = listener::Site {
+            credentials,
+            proxy,
+            visitors: Arc::clone(&api.visitors),
+            router: router(settings, &api),
+        };
+        let serving = runtime.spawn(listener::serve(listener, site, stopped));
         drop(context);
         Ok(Self {
             address,
@@ -280,35 +299,16 @@ pub(crate) fn open(address: SocketAddr) -> Result<(SocketAddr, TcpListener), Htt
         } else {
             TcpSocket::new_v6()
         }?;
+        if address.is_ipv6() {
+            // `[::]` also accepts IPv4, whatever the system's default is.
+            SockRef::from(&socket).set_only_v6(false)?;
+        }
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
         let listener = socket.listen(BACKLOG)?;
         Ok((listener.local_addr()?, listener))
     };
     opened().map_err(|source| HttpError::Listen { address, source })
-}
-
-pub(crate) fn acceptor(dir: &Path, tls: &Tls) -> Result<TlsAcceptor, HttpError> {
-    let (certificate, key) = (dir.join(&tls.certificate), dir.join(&tls.key));
-    let failed = |path: &Path, message: String| HttpError::Tls {
-        path: path.to_owned(),
-        message,
-    };
-    let chain = CertificateDer::pem_file_iter(&certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let chain = chain.map_err(|error| failed(&certificate, format!("no certificate in PEM: {error}")))?;
-    let secret = PrivateKeyDer::from_pem_file(&key);
-    let secret = secret.map_err(|error| failed(&key, format!("no private key in PEM: {error}")))?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .and_then(|config| config.with_no_client_auth().with_single_cert(chain, secret))
-        .map_err(|error| {
-            failed(
-                &certificate,
-                format!("it does not serve with {}: {error}", key.display()),
-            )
-        })?;
-    Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
 fn router(settings: &Settings, api: &Api) -> Router {
@@ -319,9 +319,9 @@ fn router(settings: &Settings, api: &Api) -> Router {
         .route("/v1/blocks", get(blocks::list))
         .route("/v1/blocks/{block}", get(blocks::get))
         .route("/v1/state/{namespace}", get(state::list))
-        .route("/v1/state/{namespace}/{key}", get(state::get))
-        .route("/v1/history/{namespace}/{key}", get(state::history))
-        .route("/v1/proof/{namespace}/{key}", get(state::proof))
+        .route("/v1/state/{namespace}/{*key}", get(state::get))
+        .route("/v1/history/{namespace}/{*key}", get(state::history))
+        .route("/v1/proof/{namespace}/{*key}", get(state::proof))
         .route("/v1/network", get(network::network))
         .route("/v1/nodes", get(network::nodes))
         .route("/v1/status", get(network::status))

@@ -46,7 +46,7 @@ pub struct Settings {
 pub struct Tls {
     /// Path of the certificate chain: the server certificate and any intermediate certificates.
     pub certificate: PathBuf,
-    /// Path of the private key. The file must not be readable by other users.
+    /// Path of the private key. The node logs a warning if users other than its owner and group have access.
     pub key: PathBuf,
 }
 
@@ -96,7 +96,7 @@ impl Settings {
     /// # Errors
     /// The first finding, in words.
     pub fn check(&self) -> Result<(), String> {
-        if !self.listen.ip().is_loopback() && (self.tls.is_none() || self.tokens.is_empty()) {
+        if !self.listen.ip().to_canonical().is_loopback() && (self.tls.is_none() || self.tokens.is_empty()) {
             return Err(format!(
                 "http.listen: {} can be reached from other machines, so it needs a certificate ([http.tls]) and a \
                  token ([[http.tokens]]); give both, or listen on 127.0.0.1",

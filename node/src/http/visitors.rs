@@ -179,6 +179,29 @@ impl Drop for Room {
     }
 }
 
+impl Seat {
+    /// Counts the connection against `visitor` from now on, unless that would exceed its share.
+    pub(super) fn transfer(&mut self, visitor: Visitor) -> Result<(), Problem> {
+        if visitor != self.visitor {
+            let mut shares = lock(&self.visitors.connections);
+            shares.give_back(&self.visitor, 0);
+            let has_room = shares.has_room(&visitor, 0);
+            if has_room {
+                self.visitor = visitor;
+            }
+            shares.take(self.visitor, 0);
+            if !has_room {
+                let text = format!(
+                    "{} has too many open requests; see `max_connections` in [http]",
+                    visitor.0
+                );
+                return Err(Problem::new(problem::TOO_FAST, text).again(1000));
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Drop for Seat {
     fn drop(&mut self) {
         lock(&self.visitors.connections).give_back(&self.visitor, 0);

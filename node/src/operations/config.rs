@@ -25,7 +25,7 @@ pub struct Operations {
 
 impl Operations {
     /// As a listener takes it; none where nobody can ask.
-    pub(super) fn listener(&self) -> Option<Settings> {
+    pub(crate) fn listener(&self) -> Option<Settings> {
         Some(Settings {
             listen: self.listen?,
             tls: self.tls.clone(),
@@ -39,7 +39,7 @@ impl Operations {
     /// # Errors
     /// The finding, in words.
     pub fn check(&self) -> Result<(), String> {
-        let reached = self.listen.filter(|listen| !listen.ip().is_loopback());
+        let reached = self.listen.filter(|listen| !listen.ip().to_canonical().is_loopback());
         match reached {
             Some(listen) if self.tls.is_none() && !self.tokens.is_empty() => Err(format!(
                 "operations.tokens: {listen} can be reached from other machines, and without TLS others would read the \
