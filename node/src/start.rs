@@ -34,6 +34,7 @@ use crate::network::NetworkError;
 use crate::operations::Server;
 use crate::operations::health::Health;
 use crate::operations::supervisor::Supervised;
+use crate::reload::SharedCredentials;
 use crate::run::Ended;
 use crate::watermark::WatermarkError;
 
@@ -169,6 +170,7 @@ pub struct Prepared {
     pub genesis: Genesis,
     /// The data directory's.
     pub incarnation: Incarnation,
+    pub(crate) credentials: SharedCredentials,
     key: SecretKey,
     /// The one that is to follow it, where it was made already.
     next_key: Option<SecretKey>,
@@ -225,6 +227,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<Prepared, StartEr
         extra,
         genesis,
         incarnation,
+        credentials: SharedCredentials::default(),
         key,
         next_key,
     })
@@ -238,7 +241,8 @@ pub async fn run(prepared: Prepared, logs: LogFilter, stop: impl Future<Output =
     let lock = lock(&prepared.dir)?;
     let health = Health::default();
     let supervised = Supervised::begin(health.clone());
-    let _answers = Server::start(&prepared.config.operations, &prepared.dir, health.clone(), logs)?;
+    let (config, credentials) = (&prepared.config.operations, prepared.credentials.operations.clone());
+    let _answers = Server::start_with(config, &prepared.dir, health.clone(), logs, credentials)?;
     let stop = async {
         stop.await;
         supervised.stops();

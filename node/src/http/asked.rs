@@ -29,7 +29,8 @@ impl<S: Sync> FromRequestParts<S> for Asked {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        let path = parts.uri.path().split('/').skip(1);
+        // The fourth name is a key. It may contain slashes, because a proxy that rewrites the path decodes `%2F`.
+        let path = parts.uri.path().splitn(5, '/').skip(1);
         let path = path.map(|name| decode(name, false)).collect::<Result<_, _>>()?;
         let query = parts.uri.query().unwrap_or_default();
         let fields = query.split('&').filter(|field| !field.is_empty());

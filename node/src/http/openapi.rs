@@ -43,6 +43,7 @@ const OF_MEMBERS: [(&str, &str); 1] = [("401", "A token is needed")];
                        text where they are UTF-8 and else `{\"hex\": \"...\"}`. What goes wrong is told as \
                        `application/problem+json` with a stable `code`.",
     ),
+    servers((url = ".", description = "The node that serves this document, also under a sub-path of a proxy")),
     paths(
         transactions::submit, transactions::get, transactions::receipt,
         blocks::list, blocks::get,

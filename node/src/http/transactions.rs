@@ -116,6 +116,8 @@ pub(super) async fn submit(
     );
     asked.end()?;
     let kind = body::kind(&headers)?;
+    // The time that the body takes to arrive does not count against the wait for the result.
+    let patience = until.saturating_duration_since(Instant::now());
     let sent = body::read(body, MAX_BODY, &mut room).await?;
     let transaction = match kind {
         Kind::Bytes => sent,
@@ -131,7 +133,11 @@ pub(super) async fn submit(
     let reply = Reply::new(|with| drop(answer.send(with)));
     api.service.submit_from(visitor.address(), transaction, reply);
     // Who waits for nothing still hears why it is refused: that is known at once.
-    let until = if wait == Wait::Nothing { soon(AT_ONCE) } else { until };
+    let until = if wait == Wait::Nothing {
+        soon(AT_ONCE)
+    } else {
+        soon(patience)
+    };
     let answer = timeout_at(until, answered).await.ok().and_then(Result::ok);
     match answer {
         Some(Answer::Executed(receipt)) => {

@@ -220,7 +220,8 @@ fn serve_http(prepared: &Prepared, key: &SecretKey, service: Arc<ClientService>)
         name: prepared.genesis.name().to_owned(),
         key: key.clone(),
     };
-    Http::start(settings, &prepared.dir, about, service).map(Some)
+    let (credentials, proxy) = (prepared.credentials.http.clone(), prepared.extra.proxy.clone());
+    Http::start_with(settings, &prepared.dir, about, service, credentials, proxy).map(Some)
 }
 
 /// What several parts work with.
@@ -423,6 +424,7 @@ fn spawn_part(name: &'static str, events: &Sender<RunEvent>, work: impl FnOnce()
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
     if let Err(error) = thread::Builder::new().name(name.to_owned()).spawn(work) {
         tracing::error!(name, %error, "a thread could not be started; the node stops");
+        crate::logs::flush();
         std::process::exit(1);
     }
 }

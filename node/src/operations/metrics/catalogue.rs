@@ -300,6 +300,11 @@ pub const CATALOGUE: &[Metric] = &[
         "Limit on open file descriptors.",
         |reading| vec![alone(Value::Whole(reading.files.1))],
     ),
+    counter(
+        "quipu_log_lines_dropped_total",
+        "Log lines that were dropped because standard error was closed, full or too slow.",
+        |_| vec![alone(Value::Whole(crate::logs::dropped_lines()))],
+    ),
 ];
 
 type Read = fn(&Reading) -> Vec<Sample>;
