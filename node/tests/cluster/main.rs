@@ -16,6 +16,7 @@ mod asking;
 mod history;
 mod lab;
 mod processes;
+mod waiting;
 
 // Tests.
 mod disk;

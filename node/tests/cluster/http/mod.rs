@@ -2,9 +2,14 @@
 //! whoever misbehaves harms nobody else.
 
 mod abuse;
+mod access;
 mod events;
 mod fuzz;
+mod links;
+mod nginx;
 use crate::processes;
+mod proxy;
+mod reload;
 mod routes;
 mod rules;
 mod web;

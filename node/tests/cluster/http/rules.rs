@@ -68,7 +68,7 @@ fn with_tokens_nothing_of_the_ledger_is_told_without_one() {
 }
 
 /// Makes a certificate for `localhost` in a node's directory.
-fn certify(dir: &Path) {
+pub(super) fn certify(dir: &Path) {
     let made = Command::new("openssl")
         .args([
             "req",

@@ -1,6 +1,7 @@
 //! What operators see of real nodes: health, metrics, logs, and what a supervisor is told.
 
 use crate::processes;
+mod logs;
 mod reference;
 mod supervisor;
 mod upgrade;

@@ -143,7 +143,8 @@ fn configuration() -> String {
     let mut page = "# `node.toml`\n\nThe configuration file in a node's directory. `quipu-node init` writes it with \
                     the listen addresses and the defaults below.\n`quipu-node config check --dir DIR` validates it without starting the node. \
                     An omitted field takes its default, and an\nunknown field is an error. Changes take effect at the \
-                    next start. This page is generated from the code.\n\n"
+                    next start, except those that a\n[reload](operating.md#reloading) applies. This page is \
+                    generated from the code.\n\n"
         .to_owned();
     let whole = Section {
         path: String::new(),

@@ -280,7 +280,14 @@ fn a_node_that_nobody_has_the_next_block_for_begins_again_with_a_snapshot() {
         let begin = Instant::now();
         while !network.logged(2).contains("the snapshot is whole") {
             assert!(begin.elapsed() < Duration::from_secs(60), "{}", network.tail(2));
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            // SIGHUP must not kill the node, not even at the moment when it replaces its own process.
+            let has_started = network.logged(2).matches("the node starts").count() > 1;
+            for _ in 0..100 {
+                if has_started {
+                    network.signal(2, rustix::process::Signal::HUP);
+                }
+                std::thread::sleep(Duration::from_millis(1));
+            }
         }
         println!("{} writes went on meanwhile", load.end().await);
         converged(&network, &[&client], &slots).await;
