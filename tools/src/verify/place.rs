@@ -13,6 +13,7 @@ use quipu_ledger::block::Block;
 use quipu_ledger::export;
 use quipu_ledger::verify::{Chain, Finding, Level, Source};
 use quipu_node::client::Endpoint;
+use quipu_node::config::Contact;
 
 use super::open_export;
 use super::remote::Remote;
