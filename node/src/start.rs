@@ -314,7 +314,9 @@ async fn take_part(
 fn restore_genesis(prepared: &Prepared, store: &Store) -> Result<(), StoreError> {
     match store.block(Height::ZERO) {
         Ok(_) => return Ok(()),
-        Err(error) if error.is_environmental() => return Err(error),
+        Err(error) if error.is_environmental() && !matches!(error, StoreError::DamagedBlock { .. }) => {
+            return Err(error);
+        }
         Err(_) => {}
     }
     tracing::error!("the stored copy of block 0 is damaged; it is made again from the genesis");

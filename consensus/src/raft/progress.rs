@@ -101,6 +101,10 @@ impl Progress {
     /// Its link is still transmitting, so nothing counts as lost or stalled yet. A peer that refuses the blocks keeps
     /// the link busy too, so without an acknowledgement this works only for [`MAX_BUSY_STALLS`] times `stall_ms`.
     pub(crate) fn link_is_busy(&mut self, now: Tick, stall_ms: u64) {
+        if self.flow == Flow::Stream && self.in_flight.is_empty() {
+            self.busy = None;
+            return;
+        }
         let first = self.busy.map_or(now, |(first, _)| first);
         if now.since(first) < stall_ms.saturating_mul(MAX_BUSY_STALLS) {
             self.busy = Some((first, now));
@@ -214,5 +218,24 @@ impl Progress {
     /// Whether what is in flight seems lost: nothing moved for `patience_ms`.
     pub(crate) fn is_stuck(&self, now: Tick, patience_ms: u64) -> bool {
         self.flow == Flow::Stream && !self.in_flight.is_empty() && now.since(self.moved) >= patience_ms
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_link_postpones_timeouts_for_a_minute_and_only_while_blocks_are_in_flight() {
+        let mut peer = Progress::new(Height(1), Tick(0));
+        peer.flow = Flow::Stream;
+        // Hints go on for a moment after the last acknowledgement. They must not use up the minute.
+        peer.link_is_busy(Tick(0), 3_000);
+        peer.sent(Height(1), 1 << 20, Tick(100_000));
+        for (now, is_waited_for) in [(100_100, true), (160_000, true), (170_000, false)] {
+            peer.link_is_busy(Tick(now), 3_000);
+            assert_eq!(peer.gets_on(Height(1), Tick(now), 3_000), is_waited_for, "at {now}");
+            assert_eq!(peer.is_stuck(Tick(now), 300), !is_waited_for, "at {now}");
+        }
     }
 }

@@ -73,7 +73,7 @@ mod tests {
             let (_, extra) = parse(&text).unwrap();
             if extra.check().is_ok() {
                 let engine = extra.timing.engine_settings();
-                assert!(engine.heartbeat_ms > 0 && engine.election_min_ms / engine.heartbeat_ms >= 4);
+                assert!(engine.heartbeat_ms > 0 && engine.election_min_ms >= engine.heartbeat_ms.saturating_mul(4));
                 assert!(engine.election_min_ms < engine.election_max_ms && engine.election_max_ms < engine.stall_ms);
             }
         }

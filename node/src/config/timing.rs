@@ -10,7 +10,7 @@ const ELECTION_MS: std::ops::RangeInclusive<u64> = 100..=10_000;
 /// An election timeout spans at least this many heartbeats.
 const HEARTBEATS_PER_ELECTION: u64 = 4;
 
-/// Election and heartbeat times. The defaults suit round trips of up to about 50 ms. Use the same values on all nodes.
+/// Election and heartbeat times. The defaults suit round trips up to about 150 ms. Use the same values on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]

@@ -1,6 +1,6 @@
 //! Reads the body of a request, with a size limit and a timeout for lack of progress.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, header};
@@ -13,6 +13,9 @@ use super::visitors::Room;
 
 /// Longest time without a byte of the body. A slow upload may take longer in total.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A body has this long, plus [`TIME_PER_BYTE`], so that a trickle cannot hold a connection for hours.
+const GRACE: Duration = Duration::from_secs(60);
+const TIME_PER_BYTE: Duration = Duration::from_millis(1);
 
 /// What a body is, as its sender says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,12 +55,16 @@ pub(crate) async fn read_with(
 ) -> Result<Vec<u8>, Problem> {
     let stalled = |_| Problem::new(SLOW, format!("no byte of the body arrived for {IDLE_TIMEOUT:?}"));
     let mut stream = body.into_data_stream();
-    let mut read = Vec::new();
+    let (mut read, begun) = (Vec::new(), Instant::now());
     while let Some(piece) = timeout(IDLE_TIMEOUT, stream.next()).await.map_err(stalled)? {
         let piece: Bytes = piece.map_err(|error| Problem::invalid(format!("the body broke off: {error}")))?;
         let length = read.len().saturating_add(piece.len());
         if length > most {
             return Err(Problem::new(TOO_LARGE, format!("the body has more than {most} bytes")));
+        }
+        let earned = TIME_PER_BYTE.saturating_mul(u32::try_from(length).unwrap_or(u32::MAX));
+        if begun.elapsed() > GRACE.saturating_add(earned) {
+            return Err(Problem::new(SLOW, "the body arrives at less than 1 kB a second"));
         }
         reserve(length)?;
         read.extend_from_slice(&piece);

@@ -75,7 +75,7 @@ impl Clocks {
         self.estimate(now).min(time(self.wall, now))
     }
 
-    /// The time to report to peers. It leaves out a recent jump, so clocks that jump together do not confirm each other.
+    /// The time for peers. It leaves out a recent jump, so clocks that jump together do not confirm each other.
     pub(super) fn to_report(&self, now: Tick) -> TimeMs {
         time(self.own(), now)
     }

@@ -123,15 +123,13 @@ impl Parts {
         shared.begin_history(prepared, node.slot, keys.in_use(), &events);
         let hands = shared.begin_workers(executor, kept.file, &events, to_inspector, (network.peers(), roll));
         let replica = Replica::new(restart.beginning).with_timing(prepared.extra.timing);
-        let runner = Runner::new(replica, ticks, hands);
-        let (ended, runner_ended) = oneshot::channel();
-        spawn("replica", move || run_loop(runner, &inbox, ended));
+        let runner = spawn_loop(Runner::new(replica, ticks, hands), inbox);
         Ok(Self {
             network,
             http,
             running,
             events,
-            runner: runner_ended,
+            runner,
         })
     }
 
@@ -173,8 +171,11 @@ impl Parts {
     }
 }
 
-fn run_loop(runner: Runner, inbox: &Inbox, ended: oneshot::Sender<Result<Ended, String>>) {
-    let _nobody_waits = ended.send(runner.run(inbox));
+/// Starts the event loop on a thread of its own. The receiver learns how it ended.
+fn spawn_loop(runner: Runner, inbox: Inbox) -> oneshot::Receiver<Result<Ended, String>> {
+    let (ended, result) = oneshot::channel();
+    spawn("replica", move || drop(ended.send(runner.run(&inbox))));
+    result
 }
 
 /// As whom a node listens, and for whom.

@@ -130,8 +130,11 @@ def as_bytes(data: str | bytes, what: str = "a key") -> bytes:
     if isinstance(data, str):
         return data.encode()
     # `bytes()` alone would turn the number 100 into 100 NUL bytes, and a list or an empty dict into bytes too.
-    if isinstance(data, bytes | bytearray | memoryview) or hasattr(data, "__bytes__"):
+    if hasattr(data, "__bytes__"):
         return bytes(data)
+    with contextlib.suppress(TypeError), memoryview(data) as buffer:
+        if buffer.ndim > 0:  # a NumPy number is a buffer too
+            return buffer.tobytes()
     raise TypeError(f"{what} must be str or bytes, not {type(data).__name__}; use str(), json.dumps() or bytes()")
 
 
@@ -198,6 +201,11 @@ def read_json(data):
 
 def in_url(part):
     return urllib.parse.quote(as_bytes(part), safe="")
+
+
+def position(cursor: str) -> str:
+    """A cursor without the height that it may carry, which older nodes would refuse."""
+    return cursor.partition("-")[0]
 
 
 def base_url(node: str) -> str:
@@ -398,11 +406,8 @@ class Client:
             yield from page["entries"]
             if page["next"] is None:
                 return
-            after, height = page["next"], page["height"]
-            page = self.ask(path, after=after, **query)
-            if page["height"] != height:  # the cursors of older nodes do not carry the height
-                query["at"] = height
-                page = self.ask(path, after=after, **query)
+            height = query["at"] = page["height"]
+            page = self.ask(path, after=position(page["next"]), **query)
             if page["height"] != height:
                 raise ValueError(f"a scan at height {height} got a page of height {page['height']}")
 
@@ -415,7 +420,7 @@ class Client:
             yield from entries
             if page["next"] is None or len(entries) < len(page["entries"]):
                 return
-            page = self.ask(path, after=page["next"])
+            page = self.ask(path, after=position(page["next"]))
             if int(page["height"]) < height:
                 raise ValueError(f"a history at height {height} got a page of height {page['height']}")
 

@@ -3,6 +3,7 @@
 `tools/tests/it/clients.rs` starts the networks. QUIPU_SHORT_DIR has one whose transactions live for at most 10 s.
 """
 
+import array
 import http.client
 import http.server
 import os
@@ -98,6 +99,7 @@ class Arguments(unittest.TestCase):
             for use in uses:
                 self.assertRaisesRegex(TypeError, f"not {type(wrong).__name__}", use, wrong)
         self.assertEqual(quipu.put(bytearray(b"k"), memoryview(b"v")), quipu.put("k", "v"))
+        self.assertEqual(quipu.put("k", array.array("B", b"v")), quipu.put("k", "v"))
         for wrong in ["missing", {"values": "v"}, {"version": 3}]:
             self.assertRaisesRegex(ValueError, "a condition must be", quipu.require, "k", wrong)
 

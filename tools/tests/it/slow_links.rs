@@ -89,7 +89,7 @@ fn measure_a_wide_area_network() {
         loss: 0.01,
         bits_per_second: 100_000_000,
     };
-    for _ in 0..quipu_testkit::number("QUIPU_ROUNDS", 2) {
+    for _ in 0..quipu_testkit::number("QUIPU_ROUNDS", 1) {
         for (election_ms, heartbeat_ms) in [(300, 50), (1_000, 100)] {
             let timing = format!("\n[timing]\nelection_ms = {election_ms}\nheartbeat_ms = {heartbeat_ms}\n");
             println!("election_ms {election_ms}: {}", measure(quality, &timing));

@@ -141,10 +141,10 @@ fn configuration() -> String {
     let config: ConfigFile = toml::from_str(minimal).unwrap();
     let defaults: toml::Table = toml::from_str(&config.to_toml()).unwrap();
     let mut page = "# `node.toml`\n\nThe configuration file in a node's directory. `quipu-node init` writes it with \
-                    the listen addresses and the defaults below.\n`quipu-node config check --dir DIR` validates it without starting the node. \
-                    An omitted field takes its default, and an\nunknown field is an error. Changes take effect at the \
-                    next start, except those that a\n[reload](operating.md#reloading) applies. This page is \
-                    generated from the code.\n\n"
+                    the listen addresses and the\ndefaults below. `quipu-node config check --dir DIR` validates it \
+                    without starting the node. An omitted field takes its\ndefault, and an unknown field is an \
+                    error. Changes take effect at the next start, except those that a\n\
+                    [reload](operating.md#reloading) applies. This page is generated from the code.\n\n"
         .to_owned();
     let whole = Section {
         path: String::new(),

@@ -122,6 +122,9 @@ const PROBE_MS = 2_000;
 
 const pause = () => new Promise((done) => setTimeout(done, PAUSE));
 
+/** A cursor without the height that it may carry, which older nodes would refuse. */
+const position = (cursor: string): string => cursor.replace(/-.*/, "");
+
 /** Percent-encoded, any byte. */
 const inUrl = (data: Data): string => toHex(toBytes(data)).replace(/../g, "%$&");
 const namespaceInUrl = (namespace: string): string => encodeURIComponent(checkedNamespace(namespace));
@@ -342,12 +345,8 @@ export class Client {
     for (let page: Page<Entry> = await this.#json(path, { at }); ;) {
       yield* page.entries;
       if (page.next === null) return;
-      const { next: after, height } = page;
-      page = await this.#json(path, { after, at });
-      if (page.height === height) continue;
-      // The cursors of older nodes do not carry the height.
-      at = height;
-      page = await this.#json(path, { after, at });
+      const { next, height } = page;
+      page = await this.#json(path, { after: position(next), at: height });
       if (page.height !== height) throw new Error(`a scan at height ${height} got a page of height ${page.height}`);
     }
   }
@@ -360,7 +359,7 @@ export class Client {
       const entries = page.entries.filter(({ version }) => BigInt(version.height) <= height);
       yield* entries;
       if (page.next === null || entries.length < page.entries.length) return;
-      page = await this.#json(path, { after: page.next });
+      page = await this.#json(path, { after: position(page.next) });
       if (BigInt(page.height) < height) throw new Error(`a history at height ${height} got a page of ${page.height}`);
     }
   }
