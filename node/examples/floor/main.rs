@@ -97,7 +97,7 @@ impl Party {
         let keys = [1, 2].map(|seed| SecretKey::from_seed([seed; 32]));
         let identity = Identity::new(&keys[1]).unwrap();
         let server = ServerConfig::with_crypto(Arc::new(identity.server(&[ALPN]).unwrap()));
-        let client = ClientConfig::new(Arc::new(identity.client(keys[1].public(), ALPN).unwrap()));
+        let client = ClientConfig::new(Arc::new(identity.client(keys[1].public(), ALPN).unwrap().0));
         let dir = tempfile::tempdir().unwrap();
         let store = DB::open_default(&dir).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -164,7 +164,7 @@ async fn known(shared: &Shared, slot: Slot, attempt: usize) -> PeerAddress {
 /// A connection to the peer's address on which the peer has shown its key; it may still refuse ours.
 pub(crate) async fn connect(shared: &Shared, peer: &PeerAddress, alpn: &[u8]) -> Result<quinn::Connection, DialError> {
     let addresses = resolve(std::slice::from_ref(&peer.address), DNS_WAIT).await?;
-    let limit = DIAL_TIMEOUT.max(shared.settings.handshake_timeout / 2);
+    let limit = DIAL_TIMEOUT.max(shared.settings.handshake_timeout.mul_f64(0.5));
     let dial = |address| async move {
         let made = timeout(limit, handshake(shared, address, peer.key, alpn)).await;
         made.unwrap_or(Err(DialError::Silent))

@@ -44,7 +44,9 @@ impl Clocks {
     pub(super) fn observe(&mut self, now: Tick, wall: TimeMs, chain: TimeMs) {
         (self.wall, self.chain) = (offset(wall, now), offset(chain, now));
         let has_jumped = self.steady.is_some_and(|steady| differ(steady, self.wall));
-        if !has_jumped || now.since(*self.jumped_at.get_or_insert(now)) >= JUMP_HOLD_MS {
+        // A jump to a peer's time is a correction. Peers do not report their own recent jumps.
+        let is_confirmed = || self.peers.values().any(|peer| !differ(*peer, self.wall));
+        if !has_jumped || is_confirmed() || now.since(*self.jumped_at.get_or_insert(now)) >= JUMP_HOLD_MS {
             (self.steady, self.jumped_at) = (Some(self.wall), None);
         }
     }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::client::{Client, ClientError};
 use quipu_node::client_protocol::{Answer, Call, Receipt, Rejection};
+use quipu_node::clock;
 
 use crate::failure::{Exit, Failure};
 use crate::session::unexpected;
@@ -35,8 +36,9 @@ pub(crate) async fn settle(client: &Client, transaction: &SignedTransaction, wai
     settle_as(client, transaction, wait, false).await
 }
 
-/// Like [`settle`]. A transaction that `is_new` was never sent before: if the first node refuses it as expired, no node
-/// has it, and there is nothing to look up.
+/// Like [`settle`]. A transaction that `is_new` was never sent before. If the first node refuses it as expired though
+/// it is not by this machine's clock, it is not looked up: no node has it, and a look-up would move the chain's time to
+/// its expiry, on the word of a node whose clock may be wrong.
 pub(crate) async fn settle_as(
     client: &Client,
     transaction: &SignedTransaction,
@@ -46,6 +48,7 @@ pub(crate) async fn settle_as(
     let begun = Instant::now();
     // Whether a node may have taken it at an earlier sending.
     let mut doubt = false;
+    let has_expired = || transaction.body().expires_at <= clock::wall();
     loop {
         let left = wait.saturating_sub(begun.elapsed());
         if left.is_zero() {
@@ -58,7 +61,7 @@ pub(crate) async fn settle_as(
                 doubt = true;
                 tokio::time::sleep(PAUSE).await;
             }
-            Ok(Answer::Rejected(rejection @ Rejection::Expired { .. })) if doubt || !is_new => {
+            Ok(Answer::Rejected(rejection @ Rejection::Expired { .. })) if doubt || !is_new || has_expired() => {
                 return look(
                     client,
                     transaction,

@@ -65,10 +65,10 @@ fn no_seed_breaks_an_invariant() {
 }
 
 /// Seeds that found bugs. The first three: a follower stopped catching up. The next two: a leader resent the same
-/// blocks endlessly. Then a stale read, and twice the election of a node with a wrong clock. The last two: a
-/// clock that jumped moved the chain's time, with three voters and with one.
-const ONCE_BROKEN: [u64; 10] = [
-    800_026, 800_101, 800_137, 800_331, 801_119, 1_001_075, 1_001_305, 1_005_732, 6, 24,
+/// blocks endlessly. Then a stale read, and twice the election of a node with a wrong clock. Then twice a
+/// clock that jumped and moved the chain's time, and a corrected clock that delayed an election.
+const ONCE_BROKEN: [u64; 11] = [
+    800_026, 800_101, 800_137, 800_331, 801_119, 1_001_075, 1_001_305, 1_005_732, 6, 24, 52,
 ];
 
 #[test]
