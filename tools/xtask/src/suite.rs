@@ -193,19 +193,18 @@ impl Suite<'_> {
         })
     }
 
-    /// The end-to-end checks mostly wait for nodes, so clippy runs meanwhile, at the lowest priority. The full tier
-    /// adds rustdoc's lints.
+    /// The end-to-end checks mostly wait for nodes, so clippy and rustdoc run meanwhile, at the lowest priority.
     fn end_to_end_beside_rust_lints(&mut self) -> anyhow::Result<()> {
         let clippy = self.cargo("clippy --workspace --all-targets --release --keep-going -- -D warnings");
         let mut doc = self.cargo("doc --no-deps --workspace --release");
         doc.env("RUSTDOCFLAGS", "-D warnings");
-        let mut lints = vec![("Rust lints", clippy)];
-        lints.extend(self.full.then_some(("API documentation", doc)));
         let lints = std::thread::spawn(move || {
             // On Linux this affects only this thread and what it starts. If it fails, the lints merely take more CPU.
             let _ = rustix::process::nice(19);
-            let run = |(name, mut cargo): (&'static str, Command)| (name, command::shown(&cargo), cargo.output());
-            lints.into_iter().map(run).collect::<Vec<_>>()
+            [("Rust lints", clippy), ("API documentation", doc)].map(|(name, mut cargo)| {
+                let output = cargo.output();
+                (name, command::shown(&cargo), output)
+            })
         });
         self.end_to_end()?;
         for (name, shown, output) in lints.join().ok().context("the thread of the lints panicked")? {
