@@ -54,6 +54,9 @@ impl Draft {
 
     /// Gives it its name. All of it must be on the disk.
     pub(crate) fn keep(self) -> io::Result<()> {
+        // Opened first: a failure after the rename would leave a file that blocks the next attempt.
+        let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let parent = File::open(parent.unwrap_or(Path::new(".")))?;
         match renameat_with(CWD, &self.draft, CWD, &self.path, RenameFlags::NOREPLACE) {
             // Not every file system can make sure that nothing is replaced.
             Err(Errno::INVAL | Errno::NOSYS) if self.path.symlink_metadata().is_err() => {
@@ -61,8 +64,7 @@ impl Draft {
             }
             renamed => renamed?,
         }
-        let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+        parent.sync_all()
     }
 }
 
