@@ -302,7 +302,12 @@ async fn follow(
                 .hint("see `quipu node list`, and whether enough nodes run: `quipu network status`")
             }));
         }
-        let (height, request) = read(left).await?;
+        // A call that the deadline cuts short says less than the last refusal, which the next turn returns.
+        let is_cut_short = |refused: &Option<Failure>| refused.is_some() && Instant::now() >= until;
+        let (height, request) = match read(left).await {
+            Err(_) if is_cut_short(&refused) => continue,
+            read => read?,
+        };
         match request {
             Some((request, true)) if request == hash => return Ok(height),
             Some((request, false)) if request == hash => {}
@@ -312,6 +317,7 @@ async fn follow(
             }
             _ => match send(left).await {
                 Ok(passing) => refused = passing,
+                Err(_) if is_cut_short(&refused) => {}
                 // An earlier send can take effect between the read and this send, which is then refused as stale.
                 Err(_) if read(left).await.is_ok_and(|(height, _)| height > before) => {}
                 Err(failure) => return Err(failure),
@@ -363,5 +369,21 @@ mod tests {
     fn a_change_that_took_effect_while_it_was_sent_again_is_not_reported_as_refused() {
         assert_eq!(follow_refused(&[0, 7, 7]), Ok(Height(7)));
         assert_eq!(follow_refused(&[0, 0]).unwrap_err().code, "invalid_change");
+    }
+
+    #[test]
+    fn a_read_that_the_deadline_cuts_short_does_not_hide_the_last_refusal() {
+        let mut reads = 0..;
+        let read = async |left| {
+            if reads.next() == Some(0) {
+                return Ok((Height(0), None));
+            }
+            sleep(left).await;
+            Err(Failure::general("unreachable", "too late"))
+        };
+        let send = async |_| Ok(Some(Failure::general("behind", "not yet")));
+        let until = Instant::now().checked_add(Duration::from_secs(1)).unwrap();
+        let followed = crate::session::block_on(follow(Height(0), Hash::ZERO, until, read, send));
+        assert_eq!(followed.unwrap_err().code, "behind");
     }
 }
