@@ -204,6 +204,7 @@ impl Replica {
         }
         self.waiting.swept = moment.now;
         let reached = self.executed_time;
+        let time = self.time(moment.now);
         // What waits there already has not been sent yet: no leader is known.
         let nothing_to_send = self.waiting.outbox.is_empty();
         let all_arrived = self
@@ -216,7 +217,7 @@ impl Replica {
             let expires_at = unsettled.transaction.body().expires_at;
             if expires_at <= reached {
                 expired.push(unsettled.transaction.id());
-            } else if expires_at <= self.time(moment.now) {
+            } else if expires_at <= time {
                 overdue = Some(overdue.map_or(expires_at, |later| later.max(expires_at)));
             } else if nothing_to_send && all_arrived && unsettled.is_due(moment.now) {
                 silent.push(arrival);
