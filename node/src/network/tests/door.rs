@@ -390,6 +390,16 @@ async fn a_flood_of_handshakes_passes() {
         through += u32::from(one.await.unwrap());
     }
     println!("{through} of 40 strangers finished a handshake");
-    let member = Raw::connect(&node, MEMBER, CLIENT_ALPN).await;
-    assert!(member.connection.open_bi().await.is_ok(), "no place was lost");
+    // A client's handshake ends before the node's does, so the strangers may hold both permits until their timeout.
+    let admitted = async {
+        loop {
+            match Raw::try_connect(&node, MEMBER, CLIENT_ALPN).await {
+                Ok(member) => return member,
+                Err(_) => sleep(Duration::from_millis(50)).await,
+            }
+        }
+    };
+    let member = timeout(Duration::from_secs(30), admitted).await;
+    let member = member.expect("the flood leaked the handshake permits");
+    assert!(member.connection.open_bi().await.is_ok());
 }

@@ -213,6 +213,11 @@ pub(crate) struct Raw {
 impl Raw {
     /// Shows the key of `slot` to `node` and speaks `alpn`.
     pub(crate) async fn connect(node: &Node, slot: u32, alpn: &[u8]) -> Self {
+        Self::try_connect(node, slot, alpn).await.unwrap()
+    }
+
+    /// Like [`Self::connect`], for a node that may refuse the handshake.
+    pub(crate) async fn try_connect(node: &Node, slot: u32, alpn: &[u8]) -> Result<Self, quinn::ConnectionError> {
         let identity = Identity::new(&key(slot)).unwrap();
         let tls = identity
             .client_tls(key(node.slot.0).public(), alpn, Default::default())
@@ -221,8 +226,8 @@ impl Raw {
         let connecting = endpoint
             .connect_with(config, node.network.local_addr(), SERVER_NAME)
             .unwrap();
-        let connection = connecting.await.unwrap();
-        Self { endpoint, connection }
+        let connection = connecting.await?;
+        Ok(Self { endpoint, connection })
     }
 
     /// A socket and the configuration of a dial, with these TLS parameters.
