@@ -187,7 +187,11 @@ fn a_node_whose_clock_is_wrong_does_not_lead_and_the_others_go_on() {
     }
     let looker = lab.looker();
     lab.wait_for_leader(&looker);
-    let load = Load::start(&lab, &mut random, &LOAD);
+    let habits = Habits {
+        pause_ms: by_tier(4 * LOAD.pause_ms, LOAD.pause_ms),
+        ..LOAD
+    };
+    let load = Load::start(&lab, &mut random, &habits);
     for ahead_ms in quipu_testkit::sample([3_500, 8_000, -3_500, -8_000], 2) {
         let leader = lab.wait_for_leader(&looker);
         let wrong = (leader + 1) % 5;

@@ -252,10 +252,12 @@ test("every page fits wide and narrow screens, light and dark", async () => {
 });
 
 async function photograph(page, name) {
-  mkdirSync(QUIPU_SCREENSHOTS, { recursive: true });
+  if (QUIPU_SCREENSHOTS) mkdirSync(QUIPU_SCREENSHOTS, { recursive: true });
   for (const width of [1280, 390]) {
     await page.setViewportSize({ width, height: 900 });
-    await page.screenshot({ path: join(QUIPU_SCREENSHOTS, `${name}-${width}.png`), fullPage: true });
+    if (QUIPU_SCREENSHOTS) {
+      await page.screenshot({ path: join(QUIPU_SCREENSHOTS, `${name}-${width}.png`), fullPage: true });
+    }
     const beyond = await page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
     assert(beyond <= 0, `${name} is wider than ${width} pixels`);
   }

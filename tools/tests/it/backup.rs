@@ -38,11 +38,13 @@ fn names(dir: &Path) -> Vec<String> {
 fn a_backup_under_load_is_sound_and_becomes_a_node_that_nobody_knows_yet() {
     let network = Network::up(3);
     // Writes until it is stopped: however slow the machine is, the backups are made meanwhile.
-    let mut load = network.command(&["bench", "--clients", "16", "--seconds", "600"]);
+    // With little memory it starts at once, instead of signing 512 MiB of transactions first.
+    let mut load = network.command(&["bench", "--clients", "16", "--seconds", "600", "--memory", "8"]);
     let mut load = load.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let written = || network.status().iter().all(|node| number(&node["height"]) > 20);
     while !written() {
         assert!(load.try_wait().unwrap().is_none(), "the load has ended");
+        std::thread::sleep(std::time::Duration::from_millis(50));
     }
 
     // Of one that does not lead, unless the leader is named.

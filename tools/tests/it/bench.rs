@@ -189,7 +189,9 @@ fn a_network_that_is_offered_far_too_much_says_busy_keeps_its_leader_and_serves_
         .quipu(&["member", "add", "modest", &text(&key["public"]), "--role", "writer"])
         .expect(0);
     let leader = network.leader();
-    let flood = "--rate 40000 --clients 50000 --connections 8 --seconds 8";
+    // The quick tier's nodes are not optimised, so less load is already several times what they can take.
+    let rate = quipu_testkit::by_tier(20_000, 40_000);
+    let flood = format!("--rate {rate} --clients 50000 --connections 8 --seconds 8");
     let report = network.bench_while(&flood.split(' ').collect::<Vec<_>>(), || {
         // An open loop sends nothing again: one *busy* would show.
         let modest = network.bench(&["--rate", "50", "--seconds", "2", "--key", file]);

@@ -1,5 +1,5 @@
-//! A browser without a screen looks at every page of the explorer, as a node of a live network serves it. How the pages
-//! looked is kept in `explorer` in cargo's folder for the files of tests, `target/tmp`.
+//! A headless browser checks every page of the explorer on a live network. Outside the quick tier it also saves
+//! screenshots to `target/tmp/explorer`; they are for people to look at, and no assertion reads them.
 
 use std::path::Path;
 
@@ -17,9 +17,10 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
     // The tests write with the client.
     web.run(TYPESCRIPT, &["npm", "run", "prepare"], &[]);
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("explorer");
-    let variables = [
-        ("QUIPU_CHROMIUM", chromium.as_path()),
-        ("QUIPU_SCREENSHOTS", screenshots.as_path()),
-    ];
+    let mut variables = vec![("QUIPU_CHROMIUM", chromium.as_path())];
+    variables.extend(quipu_testkit::by_tier(
+        None,
+        Some(("QUIPU_SCREENSHOTS", screenshots.as_path())),
+    ));
     web.run(TESTS, &["node", "--test", "--test-concurrency=1"], &variables);
 }

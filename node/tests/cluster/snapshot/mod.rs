@@ -49,6 +49,15 @@ struct Load {
 
 impl Load {
     fn begin(network: &Processes) -> Self {
+        Self::with_pause(network, Duration::from_millis(5))
+    }
+
+    /// For a test that waits until transactions are forgotten. More writes would not shorten that wait.
+    fn long_running(network: &Processes) -> Self {
+        Self::with_pause(network, Duration::from_millis(quipu_testkit::by_tier(50, 5)))
+    }
+
+    fn with_pause(network: &Processes, pause: Duration) -> Self {
         let (client, key, id) = (
             network.client(),
             network.client_key.clone(),
@@ -66,7 +75,7 @@ impl Load {
                 let answer = client.submit(&transaction, WAIT).await.unwrap();
                 assert!(matches!(answer, Answer::Executed(_)), "{answer:?}");
                 count += 1;
-                tokio::time::sleep(Duration::from_millis(5)).await;
+                tokio::time::sleep(pause).await;
             }
             client.close().await;
             count
@@ -175,7 +184,7 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
     let _context = runtime.enter();
     let mut network = Processes::make_forgetful(3, LIFETIME_MS, eager);
     (0..3).for_each(|node| network.launch(node));
-    let load = Load::begin(&network);
+    let load = Load::long_running(&network);
     let client = network.client();
     let file = network.join(eager);
     let slot = runtime.block_on(async {
@@ -253,7 +262,7 @@ fn a_node_that_nobody_has_the_next_block_for_begins_again_with_a_snapshot() {
     let mut network = Processes::make_forgetful(3, LIFETIME_MS, forgetful);
     (0..3).for_each(|node| network.launch(node));
     let client = network.client();
-    let load = Load::begin(&network);
+    let load = Load::long_running(&network);
     runtime.block_on(tokio::time::sleep(Duration::from_secs(1)));
     network.stop(2);
     let missed = runtime.block_on(async {
