@@ -18,6 +18,7 @@ mod forms;
 mod freshness;
 pub(crate) mod guard;
 mod hashes;
+mod history;
 pub(crate) mod listener;
 mod login;
 mod network;
@@ -320,7 +321,7 @@ fn router(settings: &Settings, api: &Api) -> Router {
         .route("/v1/blocks/{block}", get(blocks::get))
         .route("/v1/state/{namespace}", get(state::list))
         .route("/v1/state/{namespace}/{*key}", get(state::get))
-        .route("/v1/history/{namespace}/{*key}", get(state::history))
+        .route("/v1/history/{namespace}/{*key}", get(history::history))
         .route("/v1/proof/{namespace}/{*key}", get(state::proof))
         .route("/v1/network", get(network::network))
         .route("/v1/nodes", get(network::nodes))

@@ -47,7 +47,7 @@ const OF_MEMBERS: [(&str, &str); 1] = [("401", "A token is needed")];
     paths(
         transactions::submit, transactions::get, transactions::receipt,
         blocks::list, blocks::get,
-        state::list, state::get, state::history, state::proof,
+        state::list, state::get, history::history, state::proof,
         network::network, network::nodes, network::status,
         events::follow,
         login::log_in, login::log_out,
