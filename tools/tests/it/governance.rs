@@ -1,0 +1,1 @@
+//! Changes of organisations, namespaces, parameters and roles on real networks.

@@ -1,0 +1,1 @@
+//! `tx import` of files as people save them.

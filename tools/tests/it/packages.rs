@@ -1,0 +1,1 @@
+//! The Python and TypeScript packages, installed into empty projects.

@@ -1,0 +1,1 @@
+//! Who wrote what and when, on the command line and over HTTP.

@@ -1,0 +1,1 @@
+//! Deletes, atomic transactions, offline signing, file hashes and range scans.
