@@ -4,6 +4,7 @@
 //! nothing: an id is executed at most once.
 
 mod deliver;
+pub(crate) mod describe;
 mod import;
 mod order;
 mod put;
