@@ -1,5 +1,7 @@
 //! Keeps `get`: the value of a key, now or as it was after a block, and with `--proof` what shows that it is true.
 
+mod namespace;
+
 use clap::{Args, ValueEnum};
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::Namespace;
@@ -73,16 +75,23 @@ impl Get {
         let namespace = &self.reading.namespace;
         let key = read_bytes(&self.key, self.reading.hex)?;
         let session = Session::open(global, &self.reading.identity)?;
-        let (entry, height, proven) = if self.proving.proof {
-            let question = Question::Key(StateKey::new(namespace, &key));
-            let asking = (&session, global, &self.reading);
-            let proven = self.proving.ask(asking, &question, self.at, 1)?;
-            let entry = proven.state.entries.first().cloned().map(Entry::from);
-            (entry, proven.state.height, Some(proven))
-        } else {
-            let (entry, height) = self.read(&session, global, key)?;
-            (entry, height, None)
-        };
+        let (entry, height, proven) = session.run(async {
+            let (entry, height, proven) = if self.proving.proof {
+                let question = Question::Key(StateKey::new(namespace, &key));
+                let asking = (&session, global, &self.reading);
+                let proven = self.proving.ask(asking, &question, self.at, 1).await?;
+                let entry = proven.state.entries.first().cloned().map(Entry::from);
+                (entry, proven.state.height, Some(proven))
+            } else {
+                let (entry, height) = self.read(&session, global, key).await?;
+                (entry, height, None)
+            };
+            if entry.is_none() {
+                let checked = self.reading.expect_namespace(&session, self.at).await;
+                checked.inspect_err(|_| proven.iter().for_each(|proven| output.note(proven.note())))?;
+            }
+            Ok((entry, height, proven))
+        })?;
         let note = proven.as_ref().map(Proven::note);
         let tell = || note.iter().for_each(|note| output.note(note));
         let Some(entry) = entry else {
@@ -109,14 +118,14 @@ impl Get {
     }
 
     /// What a node says.
-    fn read(&self, session: &Session, global: &Global, key: Vec<u8>) -> Result<(Option<Entry>, Height), Failure> {
+    async fn read(&self, session: &Session, global: &Global, key: Vec<u8>) -> Result<(Option<Entry>, Height), Failure> {
         let call = Call::Get {
             namespace: self.reading.namespace.clone(),
             key,
             at: self.at,
             consistency: self.reading.consistency.into(),
         };
-        match session.run(session.call(call, global.timeout.unwrap_or(READ_TIMEOUT))) {
+        match session.call(call, global.timeout.unwrap_or(READ_TIMEOUT)).await {
             Ok(Answer::Value { entry, height }) => Ok((entry, height)),
             Ok(other) => Err(unexpected(&other)),
             Err(failure) if failure.code == "invalid" && self.at.is_some() => Err(not_yet(&failure)),

@@ -91,7 +91,7 @@ impl Verify {
 
 impl Proving {
     /// Asks for the answer to `question` as it was after the block at `at`, or as it is now, until it can be proven.
-    pub(crate) fn ask(
+    pub(crate) async fn ask(
         &self,
         (session, global, reading): (&Session, &Global, &Reading),
         question: &Question,
@@ -115,8 +115,8 @@ impl Proving {
         };
         // A fresh block does not make the state at a fixed height any younger.
         let max_age = self.max_age.filter(|_| at.is_none());
-        let (state, bytes) = session
-            .run(certified::fetch_fresh(session, max_age, wait, fetch))?
+        let (state, bytes) = certified::fetch_fresh(session, max_age, wait, fetch)
+            .await?
             .map_err(|fault| refused("what the node sent", "proof", &fault))?;
         if state.question != *question || at.is_some_and(|at| at != state.height) {
             return Err(odd(&format!("that proves something else: {state}")));

@@ -58,7 +58,15 @@ struct Found {
 impl Scan {
     pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         let namespace = self.reading.namespace.as_str();
-        let found = self.find(global)?;
+        let session = Session::open(global, &self.reading.identity)?;
+        let found = session.run(async {
+            let found = self.find(&session, global).await?;
+            if found.entries.is_empty() {
+                let checked = self.reading.expect_namespace(&session, self.at).await;
+                checked.inspect_err(|_| found.proven.iter().for_each(|proven| output.note(proven.note())))?;
+            }
+            Ok(found)
+        })?;
         if output.is_json() {
             let entries = found.entries.iter().map(|entry| entry_json(namespace, entry));
             let next = found.next.as_ref().map(|key| bytes_json(key));
@@ -93,7 +101,7 @@ impl Scan {
         format!("{after} --at {height}{age}")
     }
 
-    fn find(&self, global: &Global) -> Result<Found, Failure> {
+    async fn find(&self, session: &Session, global: &Global) -> Result<Found, Failure> {
         let read = |text: &String| read_bytes(text, self.reading.hex);
         let prefix = read(&self.prefix)?;
         let after = match &self.after_hex {
@@ -103,17 +111,16 @@ impl Scan {
             ),
             None => self.after.as_ref().map(read).transpose()?,
         };
-        let session = Session::open(global, &self.reading.identity)?;
         if !self.proving.proof {
-            return session.run(self.read(&session, global, &prefix, after));
+            return self.read(session, global, &prefix, after).await;
         }
         let question = Question::Prefix {
             namespace: self.reading.namespace.clone(),
             prefix,
             after: after.map(ByteBuf::from),
         };
-        let asking = (&session, global, &self.reading);
-        let proven = self.proving.ask(asking, &question, self.at, self.limit)?;
+        let asking = (session, global, &self.reading);
+        let proven = self.proving.ask(asking, &question, self.at, self.limit).await?;
         Ok(Found {
             entries: proven.state.entries.iter().cloned().map(Entry::from).collect(),
             next: proven.state.next.clone(),

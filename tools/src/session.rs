@@ -12,7 +12,7 @@ use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Membership;
 use quipu_node::client::{Client, ClientSettings, Endpoint, KnownNetwork};
-use quipu_node::client_protocol::{Answer, Call, Rejection};
+use quipu_node::client_protocol::{Answer, Call, Consistency, Rejection};
 use quipu_node::config::Contact;
 use tokio::runtime::Runtime;
 
@@ -128,6 +128,22 @@ impl Session {
             self.client.close().await;
             result
         })
+    }
+
+    /// The current membership, as a node reports it. Returns `None` if no node gives it in time.
+    pub(crate) async fn membership(&self, consistency: Consistency, wait: Duration) -> Option<Membership> {
+        let block = async |call| match self.call(call, wait).await {
+            Ok(Answer::Block { block, .. }) => Block::decode(&block?).ok(),
+            _ => None,
+        };
+        let call = match consistency {
+            Consistency::Linearizable => Call::Membership,
+            // `Call::Membership` needs a leader.
+            Consistency::Local => Call::Block {
+                height: Some(block(Call::Block { height: None }).await?.header().membership),
+            },
+        };
+        block(call).await?.membership().cloned()
     }
 
     /// Asks any node.
