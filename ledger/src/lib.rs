@@ -21,6 +21,7 @@
 //! | [`export`] | the whole chain as one file, for whoever keeps, sends or verifies it |
 //! | [`rules`] | whether a block may follow on a [`rules::ChainTip`]; senders' signatures in batch |
 //! | [`execute`], [`state`], [`result`] | what a block does: effects, state digest, results chain, as pure functions |
+//! | [`range`] | the keys that a scan lists, and their order |
 //! | [`journal`], [`proof`] | the tree from which single values can be proven, and those proofs |
 //! | `store` | the chain, its consequences and a node's promises in one RocksDB; feature `store`, on by default |
 //! | `backup` | what makes a copy of a store a backup: its manifest, the check of every file; feature `store` |
@@ -75,6 +76,7 @@ pub mod limits;
 pub mod membership;
 pub mod operation;
 pub mod proof;
+pub mod range;
 pub mod receipt;
 pub mod recovery;
 pub mod result;

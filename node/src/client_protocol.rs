@@ -1,4 +1,4 @@
-//! Keeps what clients and nodes say to each other, over ALPN `quipu-client/1`.
+//! Keeps what clients and nodes say to each other, over ALPN `quipu-client/1`; `/2` adds [`ExtendedCall`].
 //!
 //! One bidirectional stream a connection carries frames both ways: 4 bytes big-endian length, then postcard of
 //! [`Request`] or [`Response`], strict. Answers come in any order and carry the request's number.
@@ -13,9 +13,12 @@ use quipu_ledger::result::Outcome;
 use quipu_ledger::state;
 use serde::{Deserialize, Serialize};
 
+mod extension;
 mod refusal;
 mod supply;
 
+pub(crate) use self::extension::AnyCall;
+pub use self::extension::{CLIENT_ALPN_2, ExtendedCall};
 pub use self::refusal::{ChangeRefusal, Rejection, Unavailable};
 pub use self::supply::{Supply, SupplyCall};
 use crate::backup::BackupState;

@@ -1,10 +1,10 @@
 //! Keeps the answers to clients' calls: submissions go to admission, reads to the store, once they are confirmed.
 //!
 //! Invariant: a linearizable read is served from a state that was confirmed after the call came in. Nothing here
-//! writes. Leaves the keys of the past to `past`, and what is proven to outsiders to `proofs`.
+//! writes. Leaves scans to `scans`, and what is proven to outsiders to `proofs`.
 
-mod past;
 mod proofs;
+mod scans;
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -20,17 +20,17 @@ use quipu_ledger::codec;
 use quipu_ledger::limits::RUN_BYTES;
 use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::operation::{Namespace, Version};
+use quipu_ledger::range::KeyRange;
 use quipu_ledger::receipt::Reach;
 use quipu_ledger::result::Outcome;
-use quipu_ledger::state;
-use quipu_ledger::store::{Page, ReadView, Store, StoreError};
+use quipu_ledger::store::{ReadView, Store, StoreError};
 use tokio::sync::oneshot;
 
 use crate::admit;
 use crate::backup::Backups;
 use crate::client_protocol::{
-    Answer, Call, ChangeRefusal, Consistency, Entry, MAX_PAGE_ENTRIES, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES,
-    MEASURES_VERSION, Measures, Supply, SupplyCall, Unavailable, VersionEntry,
+    Answer, Call, ChangeRefusal, Consistency, Entry, ExtendedCall, MAX_PAGE_ENTRIES, MAX_REQUEST_BYTES,
+    MAX_RESPONSE_BYTES, MEASURES_VERSION, Measures, Supply, SupplyCall, Unavailable, VersionEntry,
 };
 use crate::clock;
 use crate::damage::Damages;
@@ -91,6 +91,10 @@ impl CallHandler for ClientService {
             call => Box::pin(self.answer(call)),
         }
     }
+
+    fn call_extended(&self, _: PublicKey, call: ExtendedCall) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
+        Box::pin(self.answer_extended(call))
+    }
 }
 
 impl ClientService {
@@ -148,11 +152,9 @@ impl ClientService {
                 limit,
                 consistency,
             } => {
-                self.read(consistency, || match at {
-                    Some(at) => self.scan_at(namespace, prefix, after, at, limit),
-                    None => self.scan(&namespace, &prefix, after.as_ref().map(|key| key.as_slice()), limit),
-                })
-                .await
+                let range = KeyRange::new(namespace, prefix);
+                self.read(consistency, || self.scan(&range, after.as_ref(), at, limit))
+                    .await
             }
             Call::History {
                 namespace,
@@ -387,18 +389,6 @@ impl ClientService {
         }
     }
 
-    fn scan(
-        &self,
-        namespace: &Namespace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: u32,
-    ) -> Result<Answer, StoreError> {
-        let view = self.store.view()?;
-        let page = view.scan(namespace, prefix, after, page_entries(limit), MAX_PAGE_BYTES)?;
-        Ok(entries(page, view.height()))
-    }
-
     fn history(
         &self,
         namespace: &Namespace,
@@ -468,14 +458,6 @@ fn value(view: &ReadView<'_>, namespace: &Namespace, key: &[u8], at: Option<Heig
         entry: found.map(Entry::from),
         height: at.unwrap_or(height),
     })
-}
-
-fn entries(page: Page<state::Entry, Vec<u8>>, height: Height) -> Answer {
-    Answer::Entries {
-        entries: page.items.into_iter().map(Entry::from).collect(),
-        next: page.next.map(serde_bytes::ByteBuf::from),
-        height,
-    }
 }
 
 fn outcomes(view: &ReadView<'_>, height: Height) -> Result<Vec<Outcome>, StoreError> {

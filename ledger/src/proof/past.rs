@@ -3,6 +3,8 @@
 //!
 //! Invariant: all of it is of one view of the store, whatever is executed meanwhile.
 
+mod range;
+
 use std::cell::Cell;
 
 use quipu_crypto::id::Height;
@@ -61,6 +63,19 @@ impl Store {
         limit: usize,
         max_bytes: usize,
     ) -> Result<PastPage, StoreError> {
+        self.scan_before(question, None, height, limit, max_bytes)
+    }
+
+    /// Like [`Self::scan_at`], but only for the keys that sort before `end`.
+    fn scan_before(
+        &self,
+        question: &Question,
+        end: Option<&[u8]>,
+        height: Height,
+        limit: usize,
+        max_bytes: usize,
+    ) -> Result<PastPage, StoreError> {
+        let is_wanted = |key: &StateKey| question.asks(key) && end.is_none_or(|end| key.key() < end);
         let view = self.view()?;
         let size = view.journal_size()?;
         if size == 0 {
@@ -78,7 +93,7 @@ impl Store {
         let mut bytes = 0_usize;
         let mut key = found.entry.key.clone().filter(|key| key.as_bytes() == begin);
         loop {
-            if let Some(key) = key.filter(|key| question.asks(key)) {
+            if let Some(key) = key.filter(is_wanted) {
                 let version = found.entry.link.version;
                 let value = past.value(&key, version)?.ok_or_else(|| past.view.no_entry(height))?;
                 bytes = bytes.saturating_add(key.as_bytes().len()).saturating_add(value.len());
@@ -88,7 +103,7 @@ impl Store {
                     version,
                 });
             }
-            let Some(next) = found.entry.link.next.filter(|next| question.asks(next)) else {
+            let Some(next) = found.entry.link.next.filter(is_wanted) else {
                 return Ok(PastPage::Page(page));
             };
             let is_full = !page.items.is_empty() && (page.items.len() >= limit || bytes >= max_bytes);

@@ -4,6 +4,7 @@
 //! from the blocks that wrote them. Leaves freshness (has this node executed enough?) to the caller.
 
 mod history_scan;
+mod state_scan;
 
 use quipu_crypto::id::{Height, TransactionId};
 use rocksdb::{DBRawIterator, ErrorKind, ReadOptions, ReadTier, Snapshot};
@@ -16,7 +17,7 @@ use crate::block::{Block, Executed};
 use crate::codec;
 use crate::operation::{Namespace, Operation, Version};
 use crate::result::TransactionResult;
-use crate::state::{Entry, StateKey, namespace_prefix};
+use crate::state::{Entry, StateKey};
 
 /// One page of a longer answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -211,52 +212,6 @@ impl ReadView<'_> {
     /// Whether this node has seen what the blocks from `first` to `last` wrote.
     pub(crate) fn check_known(&self, first: Height, last: Height) -> Result<(), StoreError> {
         self.store.check_known(first, last)
-    }
-
-    /// Keys that begin with `prefix`, after the key `after`, in order: at most `limit`, and no more once they hold
-    /// `max_bytes`.
-    ///
-    /// # Errors
-    /// Where a record is damaged.
-    pub fn scan(
-        &self,
-        namespace: &Namespace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-        max_bytes: usize,
-    ) -> Result<Page<Entry, Vec<u8>>, StoreError> {
-        let begins = namespace_prefix(namespace);
-        let from = [&begins, after.unwrap_or(prefix).max(prefix)].concat();
-        let prefix = [begins.as_slice(), prefix].concat();
-        let mut page = Page {
-            items: Vec::new(),
-            next: None,
-        };
-        let mut bytes = 0_usize;
-        let mut records = self.iterate(Family::State, ReadOptions::default())?;
-        records.seek(&from);
-        while let Some((key, value)) = records.item().filter(|(key, _)| key.starts_with(&prefix)) {
-            let name = key.get(begins.len()..).unwrap_or_default();
-            if after.is_some_and(|after| name <= after) {
-                records.next();
-                continue;
-            }
-            if page.items.len() >= limit || bytes >= max_bytes {
-                page.next = page.items.last().map(|entry: &Entry| entry.key.clone());
-                return Ok(page);
-            }
-            let stored = decoded(Family::State, key, record::decode_state_value(value))?;
-            bytes = bytes.saturating_add(key.len()).saturating_add(value.len());
-            page.items.push(Entry {
-                key: name.to_vec(),
-                value: stored.value,
-                version: stored.version,
-            });
-            records.next();
-        }
-        records.status()?;
-        Ok(page)
     }
 
     /// Who wrote a key and what, after the version `after`, oldest first: at most `limit`, and no more once

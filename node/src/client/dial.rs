@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::ClientSettings;
 use super::link::Link;
 use super::node::Failure;
-use crate::client_protocol::{CLIENT_ALPN, CloseCode};
+use crate::client_protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CloseCode};
 use crate::network::connect::{Sockets, first_to_connect};
 use crate::network::identity::{Identity, SERVER_NAME};
 use crate::network::resolve::resolve;
@@ -55,7 +55,8 @@ impl Dialler {
     }
 
     async fn handshake(&self, address: SocketAddr, key: PublicKey) -> Result<quinn::Connection, Failure> {
-        let (crypto, other_key) = self.identity.client(key, CLIENT_ALPN).map_err(unreachable)?;
+        let tls = self.identity.client_offering(key, &[CLIENT_ALPN_2, CLIENT_ALPN]);
+        let (crypto, other_key) = tls.map_err(unreachable)?;
         let mut config = ClientConfig::new(Arc::new(crypto));
         config.transport_config(Arc::new(transport::calling(Times {
             idle: self.settings.idle_timeout,

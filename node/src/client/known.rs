@@ -20,7 +20,7 @@ use quipu_ledger::receipt::{Certification, Certified};
 use super::contacts::routes;
 use super::node::Node;
 use super::router::Router;
-use crate::client_protocol::{Answer, Call, MEMBERSHIP_PROOF};
+use crate::client_protocol::{Answer, AnyCall, Call, MEMBERSHIP_PROOF};
 use crate::config::Contact;
 
 /// Longest wait for the proof of a node that may be anybody.
@@ -210,7 +210,7 @@ impl KnownNetwork {
 }
 
 async fn ask(stranger: &Router, call: Call, wait: Duration) -> Result<Answer, String> {
-    let answer = stranger.call_first(&call, wait).await;
+    let answer = stranger.call_first(&AnyCall::Base(call), wait).await;
     answer.map_err(|error| format!("it gives no proof of that key: {error}"))
 }
 

@@ -6,6 +6,7 @@
 mod attempts;
 mod contacts;
 mod dial;
+mod file_hash;
 mod known;
 mod link;
 mod node;
@@ -31,11 +32,12 @@ use tokio::time::{Instant, timeout_at};
 
 use self::attempts::Attempts;
 use self::dial::Dialler;
+pub use self::file_hash::file_hash;
 pub use self::known::KnownNetwork;
 use self::node::Node;
 pub use self::paging::{Listing, ReadError, ReadOptions};
 use self::router::{Router, Unanswered, after, come_back};
-use crate::client_protocol::{Answer, Call, CloseCode, Rejection};
+use crate::client_protocol::{Answer, AnyCall, Call, CloseCode, Rejection};
 use crate::config::Contact;
 use crate::network::identity::Identity;
 use crate::network::resolve::first_answer;
@@ -155,7 +157,7 @@ struct Inner {
 
 /// One call, and where it may go.
 struct Request<'a> {
-    call: &'a Call,
+    call: &'a AnyCall,
     /// The only node to ask.
     only: Option<Slot>,
     /// The transaction, if the call submits one.
@@ -165,7 +167,7 @@ struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    const fn new(call: &'a Call, only: Option<Slot>) -> Self {
+    const fn new(call: &'a AnyCall, only: Option<Slot>) -> Self {
         Self {
             call,
             only,
@@ -239,7 +241,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`], never `Unresolved`.
     pub async fn call(&self, call: Call, deadline: Duration) -> Result<Answer, ClientError> {
-        let answer = self.run(Request::new(&call, None), deadline).await?;
+        let answer = self.run(Request::new(&AnyCall::Base(call), None), deadline).await?;
         if let Answer::Status(status) = &answer {
             let router = self.router();
             if let Some(leader) = status.leader.and_then(|slot| router.position(slot)) {
@@ -254,7 +256,7 @@ impl Client {
     /// # Errors
     /// [`ClientError`], never `Unresolved`.
     pub async fn call_node(&self, slot: Slot, call: Call, deadline: Duration) -> Result<Answer, ClientError> {
-        self.run(Request::new(&call, Some(slot)), deadline).await
+        self.run(Request::new(&AnyCall::Base(call), Some(slot)), deadline).await
     }
 
     /// The time of the newest certified block, verified from the genesis. On a network without certificates it is the
@@ -330,9 +332,9 @@ impl Client {
         if takes_busy && let Some(retry_after_ms) = self.busy() {
             return Ok(Answer::Rejected(Rejection::Busy { retry_after_ms }));
         }
-        let call = Call::Submit {
+        let call = AnyCall::Base(Call::Submit {
             transaction: transaction.bytes().to_vec(),
-        };
+        });
         let request = Request {
             transaction: Some(transaction.id()),
             takes_busy,

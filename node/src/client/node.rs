@@ -9,15 +9,15 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::codec;
 use tokio::time::Instant;
 
 use super::Endpoint;
 use super::dial::{Dialler, failure};
 use super::link::{Link, LinkError, Turn};
 use super::throttle::Throttle;
-use crate::client_protocol::{Answer, Call, CloseCode, Rejection};
+use crate::client_protocol::{Answer, AnyCall, CLIENT_ALPN_2, Call, CloseCode, Rejection};
 use crate::limits::RETRY_AFTER_MS;
+use crate::network::identity::protocol;
 
 /// Why a node gave no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,6 +47,8 @@ pub(crate) struct Encoded {
     patient: bool,
     /// Whether it brings a transaction.
     submits: bool,
+    /// Whether only a node that speaks `quipu-client/2` can decode it.
+    is_extended: bool,
     /// What it does where too many wait for this node already.
     turn: Turn,
     /// Multiplies the request timeout.
@@ -55,14 +57,15 @@ pub(crate) struct Encoded {
 
 impl Encoded {
     /// `takes_busy`: whoever calls would rather hear *busy* than wait here.
-    pub(crate) fn new(call: &Call, takes_busy: bool) -> Self {
+    pub(crate) fn new(call: &AnyCall, takes_busy: bool) -> Self {
         Self {
-            bytes: codec::encode(call),
+            bytes: call.encode(),
             patient: call.waits(),
-            submits: matches!(call, Call::Submit { .. }),
+            submits: matches!(call, AnyCall::Base(Call::Submit { .. })),
+            is_extended: matches!(call, AnyCall::Extended(_)),
             turn: match call {
                 // Who asks who leads must not wait behind those who would go there.
-                Call::Status => Turn::Passes,
+                AnyCall::Base(Call::Status) => Turn::Passes,
                 _ if takes_busy => Turn::Leaves,
                 _ => Turn::Waits,
             },
@@ -128,6 +131,10 @@ impl Node {
             // Aside, so that the many calls that need no connection do not carry the room for making one.
             None => Box::pin(self.link(dialler)).await?,
         };
+        if call.is_extended && protocol(&link.connection).as_deref() != Some(CLIENT_ALPN_2) {
+            let detail = "it runs an older release, and this request needs quipu-client/2";
+            return Err(Failure::Protocol(detail.to_owned()));
+        }
         let quiet = (!call.patient).then(|| dialler.settings.request_timeout.saturating_mul(call.patience));
         match link.call(&call.bytes, call.turn, quiet, sent).await {
             Ok(answer) => Ok(answer),

@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Namespace, Version};
+use quipu_ledger::range::KeyRange;
 use serde_bytes::ByteBuf;
 
-use super::{Client, ClientError};
-use crate::client_protocol::{Answer, Call, Consistency, Entry, MAX_PAGE_ENTRIES, Unavailable, VersionEntry};
+use super::{Client, ClientError, Request};
+use crate::client_protocol::{
+    Answer, AnyCall, Call, Consistency, Entry, ExtendedCall, MAX_PAGE_ENTRIES, Unavailable, VersionEntry,
+};
 
-/// Options of [`Client::scan`] and [`Client::history`]. The default is a linearizable read of everything.
+/// Options of scans and of [`Client::history`]. The default is a linearizable read of everything.
 ///
 /// `C` is the type of the cursor: a key for a scan, and a [`Version`] for a history.
 #[derive(Clone, Debug)]
@@ -103,19 +106,28 @@ impl Client {
         options: &ReadOptions<Vec<u8>>,
         timeout: Duration,
     ) -> Result<Listing<Entry, Vec<u8>>, ReadError> {
+        let range = KeyRange::new(namespace.clone(), prefix);
+        self.scan_range(&range, options, timeout).await
+    }
+
+    /// Like [`Self::scan`], with an optional end key and in either direction. In a reverse scan, `options.after`
+    /// selects the keys that sort before it.
+    ///
+    /// # Errors
+    /// [`ReadError`]. Nodes that speak only `quipu-client/1` cannot serve an end key or reverse order. They are skipped,
+    /// and the error is [`ClientError::Protocol`] if no other node can be reached.
+    pub async fn scan_range(
+        &self,
+        range: &KeyRange,
+        options: &ReadOptions<Vec<u8>>,
+        timeout: Duration,
+    ) -> Result<Listing<Entry, Vec<u8>>, ReadError> {
         let (mut items, mut after, mut pinned) = (Vec::new(), options.after.clone(), options.at);
         // `at` is sent only once the state has moved on: older nodes without a state journal refuse it.
         let mut at = options.at;
         loop {
             let limit = options.page_size(items.len());
-            let call = |consistency| Call::Scan {
-                namespace: namespace.clone(),
-                prefix: prefix.to_vec(),
-                after: after.clone().map(ByteBuf::from),
-                at,
-                limit,
-                consistency,
-            };
+            let call = |consistency| scan_call(range, after.as_deref(), at, limit, consistency);
             let resumed_at = at.filter(|_| after.is_some());
             let answer = self.page(call, options.consistency, resumed_at, timeout).await?;
             let (entries, next, height) = match (answer, at) {
@@ -129,7 +141,8 @@ impl Client {
                 (Answer::Unavailable(cause), _) => return Err(cause.into()),
                 _ => return Err(ReadError::Mismatch),
             };
-            if at.is_some_and(|at| at != height) || next.is_some() && next <= after {
+            let cursors = next.as_ref().zip(after.as_ref());
+            if at.is_some_and(|at| at != height) || cursors.is_some_and(|(next, after)| !range.follows(next, after)) {
                 return Err(ReadError::Mismatch);
             }
             if *pinned.get_or_insert(height) != height {
@@ -160,12 +173,14 @@ impl Client {
         let (mut items, mut after, mut pinned) = (Vec::new(), options.after, options.at);
         loop {
             let limit = options.page_size(items.len());
-            let call = |consistency| Call::History {
-                namespace: namespace.clone(),
-                key: key.to_vec(),
-                after,
-                limit,
-                consistency,
+            let call = |consistency| {
+                AnyCall::Base(Call::History {
+                    namespace: namespace.clone(),
+                    key: key.to_vec(),
+                    after,
+                    limit,
+                    consistency,
+                })
             };
             let resumed_at = pinned.filter(|_| after.is_some());
             let answer = self.page(call, options.consistency, resumed_at, timeout).await?;
@@ -197,18 +212,47 @@ impl Client {
     /// linearizable read, for which that node catches up or another one answers.
     async fn page(
         &self,
-        call: impl Fn(Consistency) -> Call,
+        call: impl Fn(Consistency) -> AnyCall,
         consistency: Consistency,
         resumed_at: Option<Height>,
         timeout: Duration,
     ) -> Result<Answer, ClientError> {
-        match self.call(call(consistency), timeout).await? {
+        match self.run(Request::new(&call(consistency), None), timeout).await? {
             Answer::NotFound { height } | Answer::Versions { height, .. }
                 if consistency == Consistency::Local && Some(height) < resumed_at =>
             {
-                self.call(call(Consistency::Linearizable), timeout).await
+                self.run(Request::new(&call(Consistency::Linearizable), None), timeout)
+                    .await
             }
             answer => Ok(answer),
         }
     }
+}
+
+/// The request for one page. A plain prefix scan uses [`Call::Scan`], which every node understands.
+fn scan_call(
+    range: &KeyRange,
+    after: Option<&[u8]>,
+    at: Option<Height>,
+    limit: u32,
+    consistency: Consistency,
+) -> AnyCall {
+    let (range, after) = (range.clone(), after.map(ByteBuf::from));
+    if range.reverse || range.end.is_some() {
+        return AnyCall::Extended(ExtendedCall::ScanRange {
+            range,
+            after,
+            at,
+            limit,
+            consistency,
+        });
+    }
+    AnyCall::Base(Call::Scan {
+        namespace: range.namespace,
+        prefix: range.prefix,
+        after,
+        at,
+        limit,
+        consistency,
+    })
 }

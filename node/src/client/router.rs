@@ -15,7 +15,7 @@ use super::ClientError;
 use super::attempts::{Attempts, Next};
 use super::dial::Dialler;
 use super::node::{Encoded, Failure, Node};
-use crate::client_protocol::{Answer, Call};
+use crate::client_protocol::{Answer, AnyCall, Call};
 use crate::network::dial::jittered;
 use crate::network::resolve::pending_error;
 
@@ -72,7 +72,7 @@ impl Router {
     }
 
     /// Calls the first node, and returns whatever it answers.
-    pub(super) async fn call_first(&self, call: &Call, deadline: Duration) -> Result<Answer, ClientError> {
+    pub(super) async fn call_first(&self, call: &AnyCall, deadline: Duration) -> Result<Answer, ClientError> {
         let node = self.nodes.first();
         let node = node.ok_or_else(|| ClientError::Setup("no node is named to connect to".to_owned()))?;
         let mut attempts = Attempts::new(std::iter::once(&node.endpoint), None);
@@ -98,7 +98,7 @@ impl Router {
     /// nothing of whom to ask now.
     pub(super) async fn in_turn(
         &self,
-        call: &Call,
+        call: &AnyCall,
         attempts: &mut Attempts<'_>,
         until: Instant,
         follow_from: Option<Instant>,
@@ -192,7 +192,7 @@ impl Router {
     pub(super) async fn at_one(
         &self,
         node: &Node,
-        call: &Call,
+        call: &AnyCall,
         attempts: &mut Attempts<'_>,
         until: Instant,
         follow_from: Option<Instant>,
@@ -249,7 +249,7 @@ impl Router {
     async fn return_to_leader(&self) -> Option<()> {
         let mut attempts = Attempts::new(self.nodes.iter().map(|node| &node.endpoint), None);
         let answer = self
-            .in_turn(&Call::Status, &mut attempts, after(ASK_WHO_LEADS), None)
+            .in_turn(&AnyCall::Base(Call::Status), &mut attempts, after(ASK_WHO_LEADS), None)
             .await
             .ok()?;
         let Answer::Status(status) = answer else { return None };

@@ -5,7 +5,9 @@
 use axum::extract::State;
 use axum::response::Response;
 use quipu_crypto::id::Height;
+use quipu_ledger::operation::Namespace;
 use quipu_ledger::proof::Question;
+use quipu_ledger::range::KeyRange;
 use quipu_ledger::state::StateKey;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -16,7 +18,7 @@ use super::paging::Cursor;
 use super::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
 use super::visitors::Room;
 use super::{Api, freshness};
-use crate::client_protocol::{Answer, Call, Consistency, Entry};
+use crate::client_protocol::{Answer, Call, Consistency, Entry, ExtendedCall};
 
 /// A value of the world state.
 #[derive(Debug, Serialize, ToSchema)]
@@ -40,12 +42,14 @@ pub(super) struct ValueView {
 /// A page of the world state.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct EntryPage {
-    /// In order of their keys.
+    /// In ascending order of their keys, or descending with `reverse`.
     entries: Vec<EntryView>,
     /// What to give as `after` for the next page; null at the end.
     next: Option<String>,
     /// The block after which it was so.
     height: Number,
+    /// Whether the namespace is in the current membership. A removed namespace can still have entries.
+    namespace_exists: bool,
 }
 
 /// The keys of a namespace
@@ -57,6 +61,9 @@ pub(super) struct EntryPage {
     params(
         ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "Where"),
         ("prefix" = Option<String>, Query, description = "What the keys begin with; percent-encoded, any byte"),
+        ("end" = Option<String>, Query,
+            description = "Only keys that sort before this one, in either direction; percent-encoded, any byte"),
+        ("reverse" = Option<bool>, Query, description = "Lists the keys in descending order; false if not given"),
         ("after" = Option<String>, Query, pattern = "^([0-9a-f]{2})*(-[0-9]+)?$",
             description = "The `next` of the previous page; the read continues at the height of that page"),
         ("at" = Option<Number>, Query, description = "As they were after this block; now if not given"),
@@ -72,18 +79,20 @@ pub(super) struct EntryPage {
 pub(super) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
     let namespace = asked.namespace(2)?;
     let cursor = Cursor::take(&mut asked, |key| hex::decode(key).ok())?;
-    let prefix = asked.bytes("prefix")?.unwrap_or_default();
+    let mut range = KeyRange::new(namespace.clone(), asked.bytes("prefix")?.unwrap_or_default());
+    range.end = asked.bytes("end")?;
+    range.reverse = asked.parameter("reverse")?.unwrap_or_default();
     let (limit, consistency) = (asked.limit()?, asked.consistency()?);
     asked.end()?;
-    let call = Call::Scan {
-        namespace: namespace.clone(),
-        prefix,
+    let call = ExtendedCall::ScanRange {
+        range,
         after: cursor.after.clone().map(Into::into),
         at: cursor.at,
         limit,
         consistency: cursor.consistency(&api, consistency),
     };
-    let (entries, next, height) = match api.call(call).await? {
+    let (entries, next, height) = match api.service.answer_extended(call).await {
+        Answer::Unavailable(unavailable) => return Err(unavailable.into()),
         Answer::Entries { entries, next, height } => (entries, next, height),
         Answer::NotFound { height } => return Err(not_executed(height)),
         _ => return Err(unexpected()),
@@ -95,6 +104,7 @@ pub(super) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -
             .collect(),
         next: next.map(|key| cursor.next(hex::encode(key), height)),
         height: height.into(),
+        namespace_exists: namespace_exists(&api, &namespace),
     })
 }
 
@@ -133,10 +143,11 @@ pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
         return Err(unexpected());
     };
     let Some(entry) = entry else {
-        return Err(Problem::new(
-            NOT_FOUND,
-            format!("the key holds nothing after block {height}"),
-        ));
+        let mut detail = format!("the key holds nothing after block {height}");
+        if !namespace_exists(&api, &namespace) {
+            detail = format!("there is no namespace '{namespace}' in this network, and {detail}");
+        }
+        return Err(Problem::new(NOT_FOUND, detail));
     };
     if asked.raw {
         let notes = [
@@ -199,6 +210,11 @@ pub(super) async fn proof(State(api): State<Api>, room: Room, mut asked: Asked) 
         Answer::NotFound { height } => Err(not_executed(height)),
         _ => Err(unexpected()),
     }
+}
+
+fn namespace_exists(api: &Api, namespace: &Namespace) -> bool {
+    let membership = api.service.members.now();
+    membership.namespaces.iter().any(|rights| rights.name == *namespace)
 }
 
 impl EntryView {

@@ -17,11 +17,11 @@ use super::identity::{protocol, proven_key};
 use super::session::{self, Peer};
 use super::shared::Shared;
 use super::{bulk, service, transport};
-use crate::client_protocol::{CLIENT_ALPN, CloseCode};
+use crate::client_protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CloseCode};
 use crate::peer_protocol::{BULK_ALPN, PEER_ALPN};
 
-/// Everything that is spoken at the door.
-pub(crate) const PROTOCOLS: [&[u8]; 3] = [PEER_ALPN, BULK_ALPN, CLIENT_ALPN];
+/// The protocols that a node accepts. It picks the first one that the other side offers.
+pub(crate) const PROTOCOLS: [&[u8]; 4] = [PEER_ALPN, BULK_ALPN, CLIENT_ALPN_2, CLIENT_ALPN];
 
 /// Takes connections until the node closes.
 pub(crate) async fn run(shared: Arc<Shared>) {
@@ -69,7 +69,7 @@ async fn admit(shared: Arc<Shared>, incoming: Incoming, permit: OwnedSemaphorePe
         return;
     };
     match spoken.as_slice() {
-        CLIENT_ALPN => client(&shared, key, connection).await,
+        CLIENT_ALPN | CLIENT_ALPN_2 => client(&shared, key, connection).await,
         PEER_ALPN => {
             if let Some(slot) = peer(&shared, key, &connection) {
                 let dialler = Peer {

@@ -70,8 +70,18 @@ impl Identity {
 
     /// TLS of the dialling side: only `expected` will do, and only this protocol.
     pub(crate) fn client(&self, expected: PublicKey, alpn: &[u8]) -> Result<(QuicClientConfig, OtherKey), Error> {
+        self.client_offering(expected, &[alpn])
+    }
+
+    /// Like [`Self::client`], but the other side chooses one of several protocols.
+    pub(crate) fn client_offering(
+        &self,
+        expected: PublicKey,
+        alpns: &[&[u8]],
+    ) -> Result<(QuicClientConfig, OtherKey), Error> {
         let other = OtherKey::default();
-        let config = self.client_tls(expected, alpn, Arc::clone(&other))?;
+        let mut config = self.client_tls(expected, &[], Arc::clone(&other))?;
+        config.alpn_protocols = alpns.iter().map(|name| name.to_vec()).collect();
         let config = QuicClientConfig::try_from(config).map_err(|error| Error::General(error.to_string()))?;
         Ok((config, other))
     }

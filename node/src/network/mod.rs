@@ -44,7 +44,7 @@ use self::connect::Sockets;
 use self::identity::Identity;
 use self::shared::{Clients, Shared};
 use self::transport::Times;
-use crate::client_protocol::{Answer, Call, CloseCode};
+use crate::client_protocol::{Answer, Call, CloseCode, ExtendedCall, Unavailable};
 use crate::config::Timing;
 use crate::peer_protocol::PeerFrame;
 use crate::reply::Reply;
@@ -163,6 +163,15 @@ pub trait CallHandler: Send + Sync + 'static {
 
     /// Answers any other call of a member. The future is dropped when the client goes away.
     fn call(&self, caller: PublicKey, call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>>;
+
+    /// Answers a call of `quipu-client/2`. By default the answer is *busy*, so the client asks another node.
+    fn call_extended(
+        &self,
+        _caller: PublicKey,
+        _call: ExtendedCall,
+    ) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
+        Box::pin(std::future::ready(Answer::Unavailable(Unavailable::Busy)))
+    }
 }
 
 /// Why the network did not start.

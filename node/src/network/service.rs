@@ -22,8 +22,8 @@ use super::frame::{Batch, FrameReader};
 use super::session::{End, end_of};
 use super::shared::Shared;
 use crate::client_protocol::{
-    Answer, Call, CloseCode, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, MAX_WAITING_REQUESTS, Rejection, Request, Response,
-    Unavailable,
+    Answer, AnyCall, Call, CloseCode, ExtendedCall, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, MAX_WAITING_REQUESTS,
+    Rejection, Response, Unavailable,
 };
 use crate::limits::RETRY_AFTER_MS;
 use crate::reply::Reply;
@@ -71,7 +71,7 @@ impl Budget {
     }
 
     /// A place for a request, or none where the client must come back later.
-    fn charge(&self, call: &Call, bytes: usize) -> Option<Charge> {
+    fn charge(&self, call: &AnyCall, bytes: usize) -> Option<Charge> {
         let bytes = u32::try_from(bytes).ok()?;
         let waits = call.waits();
         Some(Charge {
@@ -160,25 +160,24 @@ impl Service {
                 Ok(None) => return None,
                 Err(error) => return end_of(&error),
             };
-            let request = match codec::decode::<Request>(&bytes, MAX_REQUEST_BYTES) {
+            let (number, call) = match AnyCall::decode_request(&bytes) {
                 Ok(request) => request,
                 Err(error) => {
                     tracing::warn!(client = %self.caller, %error, "a request that is none");
                     return Some(CloseCode::Protocol);
                 }
             };
-            match self.budget.charge(&request.call, bytes.len()) {
-                Some(charge) => self.begin(request, charge, calls),
-                None => self.busy(request).await?,
+            match self.budget.charge(&call, bytes.len()) {
+                Some(charge) => self.begin(number, call, charge, calls),
+                None => self.busy(number, &call).await?,
             }
         }
     }
 
-    fn begin(&self, request: Request, charge: Charge, calls: &mut JoinSet<()>) {
-        let Request { number, call } = request;
+    fn begin(&self, number: u64, call: AnyCall, charge: Charge, calls: &mut JoinSet<()>) {
         let outgoing = self.outgoing.clone();
         let caller = self.caller;
-        if let Call::Submit { transaction } = call {
+        if let AnyCall::Base(Call::Submit { transaction }) = call {
             // What it is answered with is small: its place alone bounds it.
             let reply = Reply::new(move |answer| {
                 let frame = encode(number, answer);
@@ -193,7 +192,10 @@ impl Service {
             let Ok(mut room) = answers.acquire_many_owned(longest_answer(&call)).await else {
                 return;
             };
-            let answer = handler.call(caller, call).await;
+            let answer = match call {
+                AnyCall::Base(call) => handler.call(caller, call).await,
+                AnyCall::Extended(call) => handler.call_extended(caller, call).await,
+            };
             let frame = encode(number, answer);
             // What the answer does not take is free for others at once.
             let spare = room.num_permits().saturating_sub(frame.len());
@@ -204,23 +206,31 @@ impl Service {
     }
 
     /// Tells the client to come back later. Waits where it does not take its answers: then it is read no further.
-    async fn busy(&self, request: Request) -> Option<()> {
-        let answer = match request.call {
-            Call::Submit { .. } => Answer::Rejected(Rejection::Busy {
+    async fn busy(&self, number: u64, call: &AnyCall) -> Option<()> {
+        let answer = match call {
+            AnyCall::Base(Call::Submit { .. }) => Answer::Rejected(Rejection::Busy {
                 retry_after_ms: RETRY_AFTER_MS,
             }),
             _ => Answer::Unavailable(Unavailable::Busy),
         };
         let _room = Some(Arc::clone(&self.budget.refusals).acquire_owned().await.ok()?);
-        let frame = encode(request.number, answer);
+        let frame = encode(number, answer);
         let _place = None;
         self.outgoing.send(Outgoing { frame, _place, _room }).ok()
     }
 }
 
 /// Longest answer that a call can get, bytes.
-fn longest_answer(call: &Call) -> u32 {
+fn longest_answer(call: &AnyCall) -> u32 {
     let bytes = match call {
+        AnyCall::Base(call) => longest_base_answer(call),
+        AnyCall::Extended(ExtendedCall::ScanRange { .. }) => MAX_RESPONSE_BYTES,
+    };
+    u32::try_from(bytes).unwrap_or(u32::MAX)
+}
+
+const fn longest_base_answer(call: &Call) -> usize {
+    match call {
         Call::Submit { .. } | Call::Lookup { .. } | Call::Status | Call::Change { .. } | Call::Transfer { .. } => {
             SMALL_ANSWER
         }
@@ -233,8 +243,7 @@ fn longest_answer(call: &Call) -> u32 {
         Call::Scan { .. } | Call::History { .. } | Call::Block { .. } | Call::Membership | Call::Supply(_) => {
             MAX_RESPONSE_BYTES
         }
-    };
-    u32::try_from(bytes).unwrap_or(u32::MAX)
+    }
 }
 
 /// The bytes of a response; an answer that is too long becomes one that says so.

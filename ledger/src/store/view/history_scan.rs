@@ -1,19 +1,20 @@
-//! Prefix scans at an earlier height, answered from the key history. They need no state journal, and their cost does
+//! Scans at an earlier height, answered from the key history. They need no state journal, and their cost does
 //! not depend on how often a key has changed since.
 //!
 //! The candidates are the keys of the current state and the keys in the history, which include deleted ones. The
 //! history is sorted by key length first, so its keys are merged from one sorted run for each length.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_crypto::id::Height;
 use rocksdb::{DBRawIterator, ReadOptions};
 
+use super::state_scan::StateKeys;
 use super::{Page, Past, ReadView};
 use crate::block::Block;
 use crate::limits::MAX_KEY_BYTES;
 use crate::operation::{Namespace, Version};
+use crate::range::{Interval, KeyRange};
 use crate::state::{Entry, StateKey, namespace_prefix};
 use crate::store::database::failed;
 use crate::store::record::{self, Family, HistoryRecord};
@@ -27,8 +28,25 @@ const MAX_BYTES_READ: usize = 8 * 1024 * 1024;
 const AFTER_ALL_VERSIONS: [u8; 13] = [0xff; 13];
 
 impl Store {
-    /// Lists the keys with `prefix` that follow `after`, as they were after the block at `height`. Returns `None` if
-    /// that block is not executed here yet.
+    /// Like [`Self::scan_range_history`], for all keys with `prefix` in ascending order.
+    ///
+    /// # Errors
+    /// Like [`Self::scan_range_history`].
+    pub fn scan_history(
+        &self,
+        namespace: &Namespace,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        height: Height,
+        limit: usize,
+        max_bytes: usize,
+    ) -> Result<Option<Page<Entry, Vec<u8>>>, StoreError> {
+        let range = KeyRange::new(namespace.clone(), prefix);
+        self.scan_range_history(&range, after, height, limit, max_bytes)
+    }
+
+    /// Lists the keys of `range` that follow `after` in its direction, as they were after the block at `height`.
+    /// Returns `None` if that block is not executed here yet.
     ///
     /// A page has at most `limit` entries, and ends once they hold `max_bytes`. The work for one page is bounded too,
     /// so a page can be short or empty and still have a `next`.
@@ -36,10 +54,9 @@ impl Store {
     /// # Errors
     /// [`StoreError::NotHere`] if the answer depends on blocks that were pruned or not fetched yet. Other errors if a
     /// record or a block is damaged.
-    pub fn scan_history(
+    pub fn scan_range_history(
         &self,
-        namespace: &Namespace,
-        prefix: &[u8],
+        range: &KeyRange,
         after: Option<&[u8]>,
         height: Height,
         limit: usize,
@@ -52,14 +69,14 @@ impl Store {
             return Ok(None);
         }
         if height == view.height() {
-            return view.scan(namespace, prefix, after, limit, max_bytes).map(Some);
+            return view.scan_range(range, after, limit, max_bytes).map(Some);
         }
         // A key that was deleted inside the gap has left no trace in the state or in the history.
         check_outside(gap, height.next(), view.height())?;
         let scan = Scan {
             store: self,
-            state: StateKeys::new(&view, namespace, prefix, after)?,
-            history: HistoryKeys::new(&view, namespace, prefix, after)?,
+            state: StateKeys::new(&view, range, after)?,
+            history: HistoryKeys::new(&view, range, after)?,
             height,
             gap,
             blocks: BTreeMap::new(),
@@ -104,8 +121,13 @@ impl Scan<'_> {
     fn page(mut self, limit: usize, max_bytes: usize) -> Result<Page<Entry, Vec<u8>>, StoreError> {
         let (mut items, mut bytes, mut last) = (Vec::new(), 0_usize, None);
         for _ in 0..MAX_CANDIDATES {
-            let candidates = [self.state.peek()?, self.history.peek()];
-            let Some(key) = candidates.into_iter().flatten().min().map(<[u8]>::to_vec) else {
+            let candidates = [self.state.peek()?, self.history.peek()].into_iter().flatten();
+            let first = if self.history.reverse {
+                candidates.max()
+            } else {
+                candidates.min()
+            };
+            let Some(key) = first.map(<[u8]>::to_vec) else {
                 return Ok(Page { items, next: None });
             };
             if let Some(source) = self.locate(&key)? {
@@ -127,7 +149,8 @@ impl Scan<'_> {
     /// Moves both iterators past `key`, and finds its value at the height. Returns `None` if it had none.
     fn locate(&mut self, key: &[u8]) -> Result<Option<Source>, StoreError> {
         self.history.skip(key)?;
-        let current = self.state.take(key)?;
+        let exists = self.state.peek()? == Some(key);
+        let current = if exists { self.state.take()? } else { None };
         if let Some(entry) = current.filter(|entry| entry.version.height <= self.height) {
             return Ok(Some(Source::State(entry)));
         }
@@ -163,124 +186,96 @@ impl Scan<'_> {
     }
 }
 
-/// The keys of the current state that are in the scanned range, in order.
-struct StateKeys<'v> {
-    records: DBRawIterator<'v>,
-    /// The encoded namespace, which precedes each key.
-    namespace: Vec<u8>,
-    prefix: &'v [u8],
-}
-
-impl<'v> StateKeys<'v> {
-    fn new(
-        view: &'v ReadView<'_>,
-        namespace: &Namespace,
-        prefix: &'v [u8],
-        after: Option<&[u8]>,
-    ) -> Result<Self, StoreError> {
-        let namespace = namespace_prefix(namespace);
-        let successor = after.map(|after| [after, &[0]].concat()).unwrap_or_default();
-        let mut records = view.iterate(Family::State, ReadOptions::default())?;
-        records.seek([namespace.as_slice(), successor.as_slice().max(prefix)].concat());
-        Ok(Self {
-            records,
-            namespace,
-            prefix,
-        })
-    }
-
-    fn peek(&self) -> Result<Option<&[u8]>, StoreError> {
-        self.records.status().map_err(|error| failed(Family::State, error))?;
-        let key = self.records.key();
-        let key = key.and_then(|key| key.strip_prefix(self.namespace.as_slice()));
-        Ok(key.filter(|key| key.starts_with(self.prefix)))
-    }
-
-    /// Returns the entry of `key` and advances, if that is the next key.
-    fn take(&mut self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
-        let is_next = self.peek()? == Some(key);
-        let Some((stored_key, value)) = self.records.item().filter(|_| is_next) else {
-            return Ok(None);
-        };
-        let stored = decoded(Family::State, stored_key, record::decode_state_value(value))?;
-        self.records.next();
-        Ok(Some(Entry {
-            key: key.to_vec(),
-            value: stored.value,
-            version: stored.version,
-        }))
-    }
-}
-
-/// The keys in the scanned range that were ever written, in order.
+/// The keys in the scanned range that were ever written, in the order of the scan.
 struct HistoryKeys<'v> {
     records: DBRawIterator<'v>,
     namespace: &'v Namespace,
-    prefix: &'v [u8],
+    interval: Interval,
+    reverse: bool,
     /// The next key of each length.
-    heads: BinaryHeap<Reverse<Vec<u8>>>,
+    heads: BTreeSet<Vec<u8>>,
 }
 
 impl<'v> HistoryKeys<'v> {
-    fn new(
-        view: &'v ReadView<'_>,
-        namespace: &'v Namespace,
-        prefix: &'v [u8],
-        after: Option<&[u8]>,
-    ) -> Result<Self, StoreError> {
+    fn new(view: &'v ReadView<'_>, range: &'v KeyRange, after: Option<&[u8]>) -> Result<Self, StoreError> {
+        let Interval { start, end } = range.remaining(after);
         let mut keys = Self {
             records: view.iterate(Family::History, ReadOptions::default())?,
-            namespace,
-            prefix,
-            heads: BinaryHeap::new(),
+            namespace: &range.namespace,
+            interval: range.remaining(after),
+            reverse: range.reverse,
+            heads: BTreeSet::new(),
         };
-        let after = after.filter(|after| *after >= prefix);
-        let mut length = prefix.len().max(1);
-        while length <= MAX_KEY_BYTES {
-            let Some(found) = keys.seek(length, after)? else {
+        let lengths = range.prefix.len().max(1)..=MAX_KEY_BYTES;
+        let (mut length, bound) = if range.reverse {
+            (*lengths.end(), end.as_deref())
+        } else {
+            (*lengths.start(), Some(start.as_slice()))
+        };
+        while lengths.contains(&length) {
+            let Some(found) = keys.seek(length, bound)? else {
                 break;
             };
-            // Landing on a longer key shows that the lengths in between have no keys.
-            length = found.max(length.saturating_add(1));
+            // Landing on a key of another length shows that the lengths in between have no keys.
+            length = if range.reverse {
+                found.min(length.saturating_sub(1))
+            } else {
+                found.max(length.saturating_add(1))
+            };
         }
         Ok(keys)
     }
 
     fn peek(&self) -> Option<&[u8]> {
-        self.heads.peek().map(|Reverse(key)| key.as_slice())
+        let head = if self.reverse {
+            self.heads.last()
+        } else {
+            self.heads.first()
+        };
+        head.map(Vec::as_slice)
     }
 
-    /// Advances if `key` is the next key.
+    /// Advances if `key`, the next key of the scan, is one of the heads.
     fn skip(&mut self, key: &[u8]) -> Result<(), StoreError> {
-        if self.peek() == Some(key) {
-            self.heads.pop();
-            self.seek(key.len(), Some(key))?;
+        if self.heads.remove(key) {
+            let bound = if self.reverse {
+                key.to_vec()
+            } else {
+                [key, &[0]].concat()
+            };
+            self.seek(key.len(), Some(&bound))?;
         }
         Ok(())
     }
 
-    /// Adds the first key with this length and the prefix that follows `after` to the heads, if there is one. Returns
-    /// the length of the key at which the seek ended, or `None` at the end of the namespace.
-    fn seek(&mut self, length: usize, after: Option<&[u8]>) -> Result<Option<usize>, StoreError> {
-        let start = match after {
-            None => self.prefix.to_vec(),
-            Some(after) => match after.get(..length) {
-                Some(truncated) => [truncated, &AFTER_ALL_VERSIONS].concat(),
-                None => after.to_vec(),
+    /// Finds the first key of this length that is not below `bound` or, in reverse, the last one that is below it. A
+    /// bound of `None` is above all keys. The key becomes a head if it is in the range.
+    ///
+    /// Returns the length of the key at which the seek ended, or `None` if it left the namespace.
+    fn seek(&mut self, length: usize, bound: Option<&[u8]>) -> Result<Option<usize>, StoreError> {
+        // The records of the keys below `bound` sort before this position, and all others after it.
+        let (run, position) = match bound {
+            None => (length.saturating_add(1), Vec::new()),
+            Some(bound) => match bound.split_at_checked(length) {
+                Some((truncated, [_, ..])) => (length, [truncated, &AFTER_ALL_VERSIONS].concat()),
+                _ => (length, bound.to_vec()),
             },
         };
         // The layout of `record::history_prefix`, with only the start of a key.
-        let encoded_length = u16::try_from(length).unwrap_or(u16::MAX).to_be_bytes();
-        let namespace = namespace_prefix(self.namespace);
-        self.records
-            .seek([namespace.as_slice(), &encoded_length, &start].concat());
+        let encoded_length = u16::try_from(run).unwrap_or(u16::MAX).to_be_bytes();
+        let target = [namespace_prefix(self.namespace).as_slice(), &encoded_length, &position].concat();
+        if self.reverse {
+            self.records.seek_for_prev(target);
+        } else {
+            self.records.seek(target);
+        }
         let found = self.current()?.map(|(key, ..)| key);
         let Some(key) = found.filter(|key| key.namespace() == self.namespace.as_str()) else {
             return Ok(None);
         };
         let key = key.key();
-        if key.len() == length && key.starts_with(self.prefix) {
-            self.heads.push(Reverse(key.to_vec()));
+        if key.len() == length && self.interval.contains(key) {
+            self.heads.insert(key.to_vec());
         }
         Ok(Some(key.len()))
     }

@@ -1,0 +1,113 @@
+//! Calls that were added after `quipu-client/1`. [`Call`] cannot gain variants, because applications match on it.
+//!
+//! A client offers both ALPNs, and the node picks the newest that it knows. `quipu-client/2` is `/1` with one more kind
+//! of request: its number, the byte [`EXTENSION_TAG`] in place of the variant of [`Call`], and an [`ExtendedCall`].
+//! A client sends that only if `/2` was negotiated, because a node closes a connection on a request that it cannot
+//! decode. For the same reason, a variant that is added after a release needs a further ALPN.
+
+use quipu_crypto::id::Height;
+use quipu_ledger::codec::{self, DecodeError};
+use quipu_ledger::range::KeyRange;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::{Call, Consistency, MAX_REQUEST_BYTES, Request};
+
+/// ALPN of client connections that also carry [`ExtendedCall`].
+pub const CLIENT_ALPN_2: &[u8] = b"quipu-client/2";
+/// Marks an extended request. No variant of [`Call`] has this index.
+const EXTENSION_TAG: u8 = 0x7f;
+
+/// A request that needs [`CLIENT_ALPN_2`]. Like every call, it is safe to send twice.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ExtendedCall {
+    /// Like [`Call::Scan`] and with the same answers, but with an end key and in either direction.
+    ScanRange {
+        /// The keys to list, and their order.
+        range: KeyRange,
+        /// Lists only the keys that follow this one in that order.
+        after: Option<ByteBuf>,
+        /// Reads the state as it was after this block, instead of the latest state.
+        at: Option<Height>,
+        /// The maximum number of entries.
+        limit: u32,
+        /// The consistency level.
+        consistency: Consistency,
+    },
+}
+
+/// A call of either version of the protocol.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum AnyCall {
+    Base(Call),
+    Extended(ExtendedCall),
+}
+
+impl AnyCall {
+    /// The bytes that follow the number in a request.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        match self {
+            Self::Base(call) => codec::encode(call),
+            Self::Extended(call) => codec::encode(&(EXTENSION_TAG, call)),
+        }
+    }
+
+    /// Reads a request, and returns its number and its call.
+    pub(crate) fn decode_request(bytes: &[u8]) -> Result<(u64, Self), DecodeError> {
+        match codec::decode(bytes, MAX_REQUEST_BYTES) {
+            Ok(Request { number, call }) => Ok((number, Self::Base(call))),
+            Err(error) => match codec::decode::<(u64, u8, ExtendedCall)>(bytes, MAX_REQUEST_BYTES) {
+                Ok((number, EXTENSION_TAG, call)) => Ok((number, Self::Extended(call))),
+                _ => Err(error),
+            },
+        }
+    }
+
+    /// Whether the call may wait long for something to happen.
+    pub(crate) const fn waits(&self) -> bool {
+        matches!(self, Self::Base(call) if call.waits())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use quipu_ledger::operation::Namespace;
+
+    use super::*;
+
+    fn request(number: u64, prefix: Vec<u8>, end: Option<Vec<u8>>) -> (AnyCall, Vec<u8>) {
+        let mut range = KeyRange::new(Namespace::new("n").unwrap(), prefix);
+        (range.end, range.reverse) = (end, true);
+        let call = AnyCall::Extended(ExtendedCall::ScanRange {
+            range,
+            after: None,
+            at: Some(Height(9)),
+            limit: 5,
+            consistency: Consistency::Local,
+        });
+        let bytes = [codec::encode(&number), call.encode()].concat();
+        (call, bytes)
+    }
+
+    #[test]
+    fn the_encoding_of_a_range_scan_is_fixed() {
+        let (_, bytes) = request(3, b"a".to_vec(), Some(b"b".to_vec()));
+        assert_eq!(bytes, b"\x03\x7f\x00\x01n\x01a\x01\x01b\x01\x00\x01\x09\x05\x01");
+    }
+
+    proptest! {
+        #[test]
+        fn a_request_has_exactly_one_encoding(
+            number: u64, prefix: Vec<u8>, end: Option<Vec<u8>>, index: prop::sample::Index, byte: u8,
+        ) {
+            let (call, mut bytes) = request(number, prefix, end);
+            prop_assert_eq!(AnyCall::decode_request(&bytes), Ok((number, call)));
+            *index.get_mut(&mut bytes) = byte;
+            if let Ok((number, call)) = AnyCall::decode_request(&bytes) {
+                prop_assert_eq!([codec::encode(&number), call.encode()].concat(), bytes);
+            }
+        }
+    }
+}
