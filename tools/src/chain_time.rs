@@ -14,7 +14,7 @@ use crate::session::Session;
 use crate::value::time_text;
 
 /// Longest wait for the chain's time, unless `--timeout` is given. If no node answers, the command's main call says so.
-const WAIT: Duration = Duration::from_secs(5);
+pub(crate) const WAIT: Duration = Duration::from_secs(5);
 
 /// The chain's time, if it is ahead of this machine's clock. Warns if it is far ahead.
 pub(crate) async fn if_ahead(session: &Session, output: Output) -> Option<TimeMs> {

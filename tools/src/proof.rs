@@ -48,7 +48,7 @@ pub(crate) struct Proving {
     pub(crate) proof: bool,
     /// Write the proof to a file, for `quipu proof verify`.
     #[arg(long, value_name = "FILE", requires = "proof")]
-    out: Option<PathBuf>,
+    pub(crate) out: Option<PathBuf>,
     /// Prove the voter set starting from this trusted block. Verifiers must pass the same block with --trust.
     #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name, requires = "proof")]
     trust: Option<(Height, Hash)>,

@@ -16,6 +16,7 @@ use crate::certified;
 use crate::cli::Global;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::tx::describe;
 use crate::value::{bytes_json, version_json, with};
 
 /// Get and verify receipts, which prove a transaction to third parties offline.
@@ -47,6 +48,7 @@ fn proven_json(proven: &Proven) -> Value {
         "id": proven.transaction.id().to_string(),
         "status": if reason.is_none() { "applied" } else { "failed" },
         "reason": reason.map(Reason::code),
+        "failed_operation": describe::failed_operation(proven.outcome).map(|index| index.to_string()),
         "last_word": reason.is_none_or(Reason::is_last_word),
         "height": proven.version.height.to_string(),
         "position": proven.version.position.to_string(),

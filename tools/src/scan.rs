@@ -1,10 +1,11 @@
-//! Keeps `scan`: the keys with a prefix, in order, a page at a time, and with `--proof` what shows that it is all true.
+//! `scan`: lists a range of keys at one height, in either direction, optionally with a proof.
 
 use clap::Args;
 use quipu_crypto::id::Height;
 use quipu_ledger::proof::Question;
+use quipu_ledger::range::KeyRange;
 use quipu_ledger::shown::in_line;
-use quipu_node::client::{ReadError, ReadOptions};
+use quipu_node::client::{ClientError, ReadError, ReadOptions};
 use quipu_node::client_protocol::Entry;
 use serde_bytes::ByteBuf;
 use serde_json::json;
@@ -28,7 +29,14 @@ pub(crate) struct Scan {
     /// Maximum number of keys to return; at most 1000 with a proof.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Return only keys after this one. To continue a scan, pass its `next` here and its `height` as --at.
+    /// Return only keys that sort before this one, also with --reverse. In hex with --hex.
+    #[arg(long, value_name = "KEY")]
+    end: Option<String>,
+    /// List the keys in descending order. Not with --proof.
+    #[arg(long)]
+    reverse: bool,
+    /// Return only keys after this one (with --reverse: before it). To continue a scan, pass its `next` here and its
+    /// `height` as --at.
     #[arg(long, value_name = "KEY", overrides_with = "after_hex")]
     after: Option<String>,
     /// Like --after, but the key is in hex, whether or not the prefix is.
@@ -57,6 +65,7 @@ struct Found {
 
 impl Scan {
     pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        self.check_provable()?;
         let namespace = self.reading.namespace.as_str();
         let session = Session::open(global, &self.reading.identity)?;
         let found = session.run(async {
@@ -89,6 +98,23 @@ impl Scan {
         Ok(())
     }
 
+    /// A proof covers consecutive keys in ascending order, and only its prefix and its limit end it.
+    fn check_provable(&self) -> Result<(), Failure> {
+        if self.proving.proof && self.reverse {
+            return Err(
+                Failure::usage("--reverse cannot be used with --proof: proofs list keys in ascending order")
+                    .hint("omit --reverse, and narrow the range with a prefix, --after and --end"),
+            );
+        }
+        if self.proving.out.is_some() && self.end.is_some() {
+            return Err(
+                Failure::usage("--end cannot be used with --out: the saved proof would reveal later keys")
+                    .hint("end the range with a longer prefix or with --limit"),
+            );
+        }
+        Ok(())
+    }
+
     /// The options that continue this scan after `next`, ready to paste into a shell.
     fn continuation(&self, next: &[u8], height: Height) -> String {
         let is_literal = |byte: &u8| matches!(byte, b' '..=b'~') && !b"'\\!".contains(byte);
@@ -103,7 +129,9 @@ impl Scan {
 
     async fn find(&self, session: &Session, global: &Global) -> Result<Found, Failure> {
         let read = |text: &String| read_bytes(text, self.reading.hex);
-        let prefix = read(&self.prefix)?;
+        let mut range = KeyRange::new(self.reading.namespace.clone(), read(&self.prefix)?);
+        range.end = self.end.as_ref().map(read).transpose()?;
+        range.reverse = self.reverse;
         let after = match &self.after_hex {
             Some(text) => Some(
                 hex::decode(text)
@@ -112,18 +140,19 @@ impl Scan {
             None => self.after.as_ref().map(read).transpose()?,
         };
         if !self.proving.proof {
-            return self.read(session, global, &prefix, after).await;
+            return self.read(session, global, &range, after).await;
         }
         let question = Question::Prefix {
             namespace: self.reading.namespace.clone(),
-            prefix,
+            prefix: range.prefix.clone(),
             after: after.map(ByteBuf::from),
         };
         let asking = (session, global, &self.reading);
         let proven = self.proving.ask(asking, &question, self.at, self.limit).await?;
+        let entries = proven.state.entries.iter().filter(|it| range.is_before_end(&it.key));
         Ok(Found {
-            entries: proven.state.entries.iter().cloned().map(Entry::from).collect(),
-            next: proven.state.next.clone(),
+            entries: entries.cloned().map(Entry::from).collect(),
+            next: proven.state.next.clone().filter(|next| range.is_before_end(next)),
             height: proven.state.height,
             proven: Some(proven),
         })
@@ -134,13 +163,18 @@ impl Scan {
         &self,
         session: &Session,
         global: &Global,
-        prefix: &[u8],
+        range: &KeyRange,
         after: Option<Vec<u8>>,
     ) -> Result<Found, Failure> {
         let options = read_options(&self.reading, after, self.at, self.limit);
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-        let scan = session.client.scan(&self.reading.namespace, prefix, &options, wait);
-        let listing = scan.await?;
+        let scan = session.client.scan_range(range, &options, wait).await;
+        let listing = scan.map_err(|error| match error {
+            ReadError::Client(ClientError::Protocol { .. }) if range.reverse || range.end.is_some() => {
+                Failure::from(error).hint("--end and --reverse need an upgraded node; upgrade one, or omit them")
+            }
+            error => error.into(),
+        })?;
         Ok(Found {
             entries: listing.items,
             next: listing.next,

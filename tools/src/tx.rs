@@ -3,20 +3,26 @@
 //! Invariant: whatever fails, the caller can find out what became of a transaction, and sending it again changes
 //! nothing: an id is executed at most once.
 
+mod apply;
+mod delete;
 mod deliver;
 pub(crate) mod describe;
 mod import;
+pub(crate) mod input;
 mod order;
 mod put;
 mod records;
 mod saved;
+mod send;
 pub(crate) mod settle;
 mod show;
 pub(crate) mod sign;
 mod submit;
+mod target;
 mod wait;
 
 use clap::Subcommand;
+use quipu_ledger::operation::Operation;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_node::client_protocol::Receipt;
 use serde_json::{Value, json};
@@ -30,6 +36,10 @@ use crate::output::Output;
 pub(crate) enum Tx {
     /// Set a key to a value, in one signed transaction, and wait until it is executed.
     Put(put::Put),
+    /// Delete a key, in one signed transaction, and wait until it is executed. Its history remains.
+    Delete(delete::Delete),
+    /// Apply a JSON list of puts, deletes and conditions as one atomic transaction, and wait until it is executed.
+    Apply(apply::Apply),
     /// Send the signed transactions in a file. Transactions that were already executed have no further effect.
     Submit(submit::Submit),
     /// Create and send one signed transaction for each record of an NDJSON or CSV file.
@@ -42,6 +52,8 @@ impl Tx {
     pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         match self {
             Self::Put(verb) => verb.run(global, output),
+            Self::Delete(verb) => verb.run(global, output),
+            Self::Apply(verb) => verb.run(global, output),
             Self::Submit(verb) => verb.run(global, output),
             Self::Import(verb) => verb.run(global, output),
             Self::Show(verb) => verb.run(global, output),
@@ -56,6 +68,7 @@ pub(crate) fn receipt_json(receipt: &Receipt) -> Value {
         "id": receipt.id.to_string(),
         "status": if reason.is_none() { "applied" } else { "failed" },
         "reason": reason,
+        "failed_operation": describe::failed_operation(receipt.outcome).map(|index| index.to_string()),
         "height": receipt.version.height.to_string(),
         "position": receipt.version.position.to_string(),
         "block": receipt.block.to_string(),
@@ -69,6 +82,11 @@ pub(crate) fn receipt_text(receipt: &Receipt) -> String {
         "{}  height {}  position {}  {status}",
         receipt.id, receipt.version.height, receipt.version.position
     )
+}
+
+/// Like [`receipt_text`], followed by the operation that failed.
+fn outcome_text(receipt: &Receipt, operations: &[Operation]) -> String {
+    receipt_text(receipt) + &describe::suffix(describe::failed_operation(receipt.outcome), operations)
 }
 
 /// What is told of it where standard output cannot be written.
@@ -88,11 +106,15 @@ const fn failed_for(receipt: &Receipt) -> Option<Reason> {
 }
 
 /// The failure of a transaction that was executed without effect.
-fn without_effect(receipt: &Receipt) -> Result<(), Failure> {
+fn without_effect(receipt: &Receipt, operations: &[Operation]) -> Result<(), Failure> {
     let Some(reason) = failed_for(receipt) else {
         return Ok(());
     };
-    let text = format!("transaction {} had no effect: {reason}", receipt.id);
+    let text = format!(
+        "transaction {} had no effect: {}",
+        receipt.id,
+        describe::reason(reason, operations)
+    );
     let hint = match reason {
         Reason::RequirementFailed { .. } => "read the key again, and decide anew",
         Reason::NotPermitted { .. } => "`quipu genesis show` lists who may write where",

@@ -1,4 +1,4 @@
-//! Scans at an earlier height from the key history, compared with a map that is kept for every height.
+//! Scans of the state, the key history and the state journal, compared with a map that is kept for every height.
 #![cfg(feature = "store")]
 
 use std::collections::BTreeMap;
@@ -6,11 +6,15 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::proof::PastPage;
+use quipu_ledger::range::KeyRange;
+use quipu_ledger::state::Entry;
+use quipu_ledger::store::Page;
 
 use crate::chain::Chain;
 use crate::network::{delete, next, put, transactions_of};
 
-type State = BTreeMap<Vec<u8>, Vec<u8>>;
+type State = BTreeMap<(Namespace, Vec<u8>), Vec<u8>>;
 
 /// Executes one block with a transaction for each list of operations, and returns its height.
 fn execute(chain: &mut Chain, transactions: Vec<Vec<Operation>>) -> Height {
@@ -20,15 +24,13 @@ fn execute(chain: &mut Chain, transactions: Vec<Vec<Operation>>) -> Height {
     chain.tip.id().height
 }
 
+type Pair = (Vec<u8>, Vec<u8>);
+
 /// Follows `next` to the end. Returns the entries and the size of each page.
-fn scan(chain: &Chain, prefix: &str, after: Option<&str>, at: Height, limit: usize) -> (Vec<Pair>, Vec<usize>) {
-    let namespace = Namespace::new("default").unwrap();
-    let mut after = after.map(|after| after.as_bytes().to_vec());
+fn follow(mut after: Option<Vec<u8>>, read: impl Fn(Option<&[u8]>) -> Page<Entry, Vec<u8>>) -> (Vec<Pair>, Vec<usize>) {
     let (mut entries, mut sizes) = (Vec::new(), Vec::new());
-    loop {
-        let store = &chain.store;
-        let page = store.scan_history(&namespace, prefix.as_bytes(), after.as_deref(), at, limit, usize::MAX);
-        let page = page.unwrap().unwrap();
+    for _ in 0..1000 {
+        let page = read(after.as_deref());
         sizes.push(page.items.len());
         entries.extend(page.items.into_iter().map(|entry| (entry.key, entry.value)));
         after = page.next;
@@ -36,17 +38,51 @@ fn scan(chain: &Chain, prefix: &str, after: Option<&str>, at: Height, limit: usi
             return (entries, sizes);
         }
     }
+    panic!("the pages do not end");
 }
 
-type Pair = (Vec<u8>, Vec<u8>);
+/// Short keys of few different bytes, including the least and the greatest, so that they often meet the bounds.
+fn key(lengths: std::ops::Range<usize>) -> impl Strategy<Value = Vec<u8>> {
+    proptest::collection::vec(proptest::sample::select(&[0, b'a', b'b', 0xff][..]), lengths)
+}
 
 fn operation() -> impl Strategy<Value = Operation> {
     let namespace = prop_oneof![4 => Just("default"), 1 => Just("audit")];
     let value = proptest::option::weighted(0.6, "[xy]{0,3}");
-    (namespace, "[\0ab]{1,2}|a[\0b]{3}", value).prop_map(|(namespace, key, value)| match value {
-        Some(value) => put(namespace, &key, &value),
-        None => delete(namespace, &key),
+    (namespace, prop_oneof![3 => key(1..3), 1 => key(4..5)], value).prop_map(|(namespace, key, value)| {
+        let namespace = Namespace::new(namespace).unwrap();
+        match value.map(String::into_bytes) {
+            Some(value) => Operation::Put { namespace, key, value },
+            None => Operation::Delete { namespace, key },
+        }
     })
+}
+
+/// A range, the key to continue after, and the size of a page.
+fn request() -> impl Strategy<Value = (KeyRange, Option<Vec<u8>>, usize)> {
+    let bound = || proptest::option::of(prop_oneof![key(0..3), key(3..6)]);
+    let namespace = prop_oneof![4 => Just("default"), 1 => Just("audit")];
+    let prefix = prop_oneof![key(0..1), key(1..3)];
+    (namespace, prefix, bound(), any::<bool>(), bound(), 1..4_usize).prop_map(
+        |(name, prefix, end, reverse, after, limit)| {
+            let mut range = KeyRange::new(Namespace::new(name).unwrap(), prefix);
+            (range.end, range.reverse) = (end, reverse);
+            (range, after, limit)
+        },
+    )
+}
+
+fn expected(state: &State, range: &KeyRange, after: Option<&Vec<u8>>) -> Vec<Pair> {
+    let listed = state.iter().filter(|((namespace, key), _)| {
+        let is_after = after.is_none_or(|after| if range.reverse { key < after } else { key > after });
+        let is_in_range = key.starts_with(&range.prefix) && range.end.as_ref().is_none_or(|end| key < end);
+        *namespace == range.namespace && is_in_range && is_after
+    });
+    let mut pairs: Vec<Pair> = listed.map(|((_, key), value)| (key.clone(), value.clone())).collect();
+    if range.reverse {
+        pairs.reverse();
+    }
+    pairs
 }
 
 proptest! {
@@ -58,31 +94,39 @@ proptest! {
     #[test]
     fn every_height_is_scanned_as_it_was(
         blocks in proptest::collection::vec(proptest::collection::vec(operation(), 0..12), 2..10),
-        ranges in proptest::collection::vec(("[\0ab]{0,2}", proptest::option::of("[\0ab]{0,5}"), 1..4_usize), 20),
+        requests in proptest::collection::vec(request(), 40),
     ) {
         let mut chain = Chain::founded(1);
         let mut state = State::new();
         let mut states = vec![(Height::ZERO, state.clone())];
         for block in blocks {
-            for operation in block.iter().filter(|operation| operation.namespace().as_str() == "default") {
+            for operation in &block {
+                let key = (operation.namespace().clone(), operation.key().to_vec());
                 match operation {
-                    Operation::Put { key, value, .. } => state.insert(key.clone(), value.clone()),
-                    _ => state.remove(operation.key()),
+                    Operation::Put { value, .. } => state.insert(key, value.clone()),
+                    _ => state.remove(&key),
                 };
             }
             let height = execute(&mut chain, block.into_iter().map(|operation| vec![operation]).collect());
             states.push((height, state.clone()));
         }
         for (height, state) in &states {
-            for (prefix, after, limit) in ranges.iter().chain([&(String::new(), None, 2)]) {
-                let mut expected: Vec<Pair> = state.clone().into_iter().collect();
-                expected.retain(|(key, _)| {
-                    let is_after = after.as_ref().is_none_or(|after| key.as_slice() > after.as_bytes());
-                    key.starts_with(prefix.as_bytes()) && is_after
+            for (range, after, limit) in &requests {
+                let expected = expected(state, range, after.as_ref());
+                let (store, at) = (&chain.store, *height);
+                let from_history = follow(after.clone(), |after| {
+                    store.scan_range_history(range, after, at, *limit, usize::MAX).unwrap().unwrap()
                 });
-                let (entries, sizes) = scan(&chain, prefix, after.as_deref(), *height, *limit);
-                prop_assert_eq!(sizes.len(), expected.len().div_ceil(*limit).max(1));
-                prop_assert_eq!(entries, expected);
+                let from_journal = follow(after.clone(), |after| {
+                    match store.scan_range_at(range, after, at, *limit, usize::MAX).unwrap() {
+                        PastPage::Page(page) => page,
+                        other => panic!("{other:?}"),
+                    }
+                });
+                for (entries, sizes) in [from_history, from_journal] {
+                    prop_assert_eq!(&entries, &expected, "{:?} after {:?} at {}", range, after, at);
+                    prop_assert_eq!(sizes.len(), expected.len().div_ceil(*limit).max(1));
+                }
             }
         }
     }
@@ -96,7 +140,11 @@ fn a_scan_continues_past_more_new_keys_than_one_page_examines() {
     let mut transactions: Vec<Vec<Operation>> = (0..41).map(|batch| new_keys(batch).collect()).collect();
     transactions.push(vec![delete("default", "z")]);
     execute(&mut chain, transactions);
-    let (entries, sizes) = scan(&chain, "", None, then, 1000);
+    let namespace = Namespace::new("default").unwrap();
+    let (entries, sizes) = follow(None, |after| {
+        let page = chain.store.scan_history(&namespace, b"", after, then, 1000, usize::MAX);
+        page.unwrap().unwrap()
+    });
     assert_eq!(entries, [(b"z".to_vec(), b"old".to_vec())]);
     assert_eq!(sizes, [0, 1]);
 }

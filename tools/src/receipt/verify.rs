@@ -3,17 +3,25 @@
 //! Invariant: exit 0 only where everything was proven that was demanded. The clock of this machine decides nothing but
 //! `--max-age`.
 
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
 use clap::Args;
 use quipu_crypto::hash::Hash;
 use quipu_ledger::limits::MAX_RECEIPT_BYTES;
+use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::receipt::{Proven, Receipt};
 use quipu_ledger::result::Outcome;
+use quipu_ledger::shown::in_line;
+use serde_json::json;
 
 use super::{proven_json, proven_text};
 use crate::certified::{Demanded, refused};
 use crate::failure::{Exit, Failure};
 use crate::offline::Offline;
 use crate::output::Output;
+use crate::tx::{describe, input};
+use crate::value::{bytes_json, with};
 
 /// Verify a receipt using only the genesis, and show what it proves and who signed it.
 ///
@@ -26,6 +34,10 @@ pub(crate) struct Verify {
     /// Require that the receipt is for this transaction. Exits with 3 if it is for another one.
     #[arg(long, value_name = "ID")]
     id: Option<Hash>,
+    /// Require that the transaction took effect and stored the hash of this file, as `tx put --hash-file` does. Exits
+    /// with 3 otherwise. `-` is standard input.
+    #[arg(long = "file", value_name = "FILE")]
+    document: Option<PathBuf>,
     #[command(flatten)]
     offline: Offline,
     #[command(flatten)]
@@ -46,7 +58,19 @@ impl Verify {
             .map_err(|fault| refused(&from, "receipt", &fault.into()))?;
         self.demand(&proven)
             .map_err(|(code, why)| Failure::new(Exit::Verification, code, format!("{from}: {why}")))?;
-        output.data(&proven_json(&proven), proven_text(&proven))
+        let (json, text) = (proven_json(&proven), proven_text(&proven));
+        match &self.document {
+            None => output.data(&json, text),
+            Some(path) => {
+                let (hash, namespace, key) = find_hash(&proven, path)?;
+                let name = input::name(path);
+                let found = json!({"file": name, "hash": hash, "namespace": namespace, "key": bytes_json(key)});
+                let (name, key) = (in_line(name.as_bytes()), describe::quoted(key));
+                let text =
+                    format!("{text}\nfile          {name} has the hash that is stored under {key} in {namespace}");
+                output.data(&with(json, [("matched", found)]), text)
+            }
+        }
     }
 
     /// Whether a true receipt is of the transaction and the outcome that were asked for.
@@ -59,11 +83,29 @@ impl Verify {
             ));
         }
         match proven.outcome {
-            Outcome::Failed(reason) if self.applied => {
+            Outcome::Failed(reason) if self.applied || self.document.is_some() => {
                 let why = format!("the receipt is true, but transaction {id} had no effect: {reason}");
                 Err(("not_applied", why))
             }
             _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the hash of the file, and the namespace and key under which the transaction stored it. Only the last write
+/// of each key counts: a value that the same transaction overwrote or deleted was never in the state.
+fn find_hash<'p>(proven: &'p Proven, path: &Path) -> Result<(String, &'p Namespace, &'p [u8]), Failure> {
+    let hash = input::hash(path)?;
+    let writes = proven.transaction.body().operations.iter().filter(|it| it.writes());
+    let last_writes: BTreeMap<_, _> = writes.map(|write| ((write.namespace(), write.key()), write)).collect();
+    let stores_hash = |write: &Operation| matches!(write, Operation::Put { value, .. } if value == hash.as_bytes());
+    match last_writes.into_iter().find(|(_, write)| stores_hash(write)) {
+        Some(((namespace, key), _)) => Ok((hash, namespace, key)),
+        None => {
+            let (name, id) = (input::name(path), proven.transaction.id());
+            let text = format!("{name}: its hash is {hash}, which transaction {id} did not store");
+            Err(Failure::new(Exit::Verification, "another_file", text)
+                .hint("the file was changed, or the receipt is for another file; omit --file to see what it proves"))
         }
     }
 }

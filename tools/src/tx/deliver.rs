@@ -16,11 +16,12 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::describe;
 use super::order::{Order, Ticket};
 use super::saved::Writer;
 use super::settle::{Fate, settle_as};
 use super::sign::Signer;
-use crate::failure::{Exit, Failure, rejection_text};
+use crate::failure::{Exit, Failure};
 use crate::progress::Progress;
 
 /// Most transactions that are sent and not answered.
@@ -84,7 +85,7 @@ type Key = (Namespace, Vec<u8>);
 struct Run<'d> {
     delivery: &'d mut Delivery,
     order: Order<Key, Labelled>,
-    flights: JoinSet<(Ticket, String, Result<Fate, Failure>)>,
+    flights: JoinSet<(Ticket, Labelled, Result<Fate, Failure>)>,
     summary: Summary,
     failure: Option<Failure>,
 }
@@ -189,13 +190,15 @@ impl Run<'_> {
             };
             self.summary.submitted = self.summary.submitted.saturating_add(1);
             let (client, wait) = (self.delivery.client.clone(), self.delivery.wait);
-            self.flights
-                .spawn(async move { (ticket, label, settle_as(&client, &transaction, wait, is_new).await) });
+            self.flights.spawn(async move {
+                let fate = settle_as(&client, &transaction, wait, is_new).await;
+                (ticket, (label, transaction, is_new), fate)
+            });
         }
     }
 
-    fn landed(&mut self, landed: Result<(Ticket, String, Result<Fate, Failure>), tokio::task::JoinError>) {
-        let (ticket, label, fate) = match landed {
+    fn landed(&mut self, landed: Result<(Ticket, Labelled, Result<Fate, Failure>), tokio::task::JoinError>) {
+        let (ticket, (label, transaction, _), fate) = match landed {
             Ok(landed) => landed,
             Err(error) => {
                 let failure = Failure::general("internal", format!("a task of this program failed: {error}"));
@@ -205,7 +208,7 @@ impl Run<'_> {
         };
         match fate {
             Ok(fate) => {
-                self.count(&label, &fate);
+                self.count(&label, &transaction.body().operations, &fate);
                 self.order.done(ticket);
                 self.delivery.progress.advance(1);
             }
@@ -216,7 +219,7 @@ impl Run<'_> {
         }
     }
 
-    fn count(&mut self, label: &str, fate: &Fate) {
+    fn count(&mut self, label: &str, operations: &[Operation], fate: &Fate) {
         let summary = &mut self.summary;
         let (counter, reason) = match fate {
             Fate::Executed(receipt) => {
@@ -230,10 +233,10 @@ impl Run<'_> {
                         (&mut summary.already, None)
                     }
                     Outcome::Applied => (&mut summary.applied, None),
-                    Outcome::Failed(reason) => (&mut summary.failed, Some(reason.to_string())),
+                    Outcome::Failed(reason) => (&mut summary.failed, Some(describe::reason(reason, operations))),
                 }
             }
-            Fate::Rejected(rejection) => (&mut summary.failed, Some(rejection_text(rejection))),
+            Fate::Rejected(rejection) => (&mut summary.failed, Some(describe::rejection(rejection, operations))),
             Fate::Never => (
                 &mut summary.failed,
                 Some("it expired, and never will be executed".to_owned()),

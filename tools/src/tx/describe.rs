@@ -5,6 +5,9 @@
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::shown::in_line;
+use quipu_node::client_protocol::Rejection;
+
+use crate::failure::rejection_text;
 
 /// Keys and values are shortened to this many characters.
 const MAX_SHOWN_CHARS: usize = 100;
@@ -37,11 +40,24 @@ pub(crate) const fn failed_operation(outcome: Outcome) -> Option<u32> {
 
 /// Why a transaction with these operations failed, followed by the operation that failed if there is one.
 pub(crate) fn reason(reason: Reason, operations: &[Operation]) -> String {
-    let index = failed_operation(Outcome::Failed(reason));
-    match index.and_then(|index| operations.get(usize::try_from(index).ok()?)) {
-        Some(failed) => format!("{reason} ({})", operation(failed)),
-        None => reason.to_string(),
-    }
+    reason.to_string() + &suffix(failed_operation(Outcome::Failed(reason)), operations)
+}
+
+/// Like [`reason`], for a transaction that a node rejected.
+pub(super) fn rejection(rejection: &Rejection, operations: &[Operation]) -> String {
+    let index = match rejection {
+        Rejection::NotPermitted { operation, .. } => Some(*operation),
+        _ => None,
+    };
+    rejection_text(rejection) + &suffix(index, operations)
+}
+
+/// A space and the operation at `index` in parentheses, or nothing if there is no such operation.
+pub(super) fn suffix(index: Option<u32>, operations: &[Operation]) -> String {
+    let failed = index.and_then(|index| operations.get(usize::try_from(index).ok()?));
+    failed
+        .map(|failed| format!(" ({})", operation(failed)))
+        .unwrap_or_default()
 }
 
 /// A key or value in quotes, escaped and shortened.

@@ -8,8 +8,10 @@ use std::time::Duration;
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::random;
+use quipu_ledger::codec::DecodeError;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+use quipu_node::client_protocol::Consistency;
 
 use crate::chain_time;
 use crate::failure::Failure;
@@ -22,6 +24,8 @@ pub(crate) struct Signer {
     network: NetworkId,
     key: SecretKey,
     lifetime: Duration,
+    /// Whether `lifetime` was derived from the network's maximum, and not chosen by the user.
+    has_default_lifetime: bool,
     /// The chain's time, if it is ahead of this machine's clock. Lifetimes count from it then.
     chain_time: TimeMs,
 }
@@ -37,15 +41,30 @@ impl Signer {
             network: session.genesis.network_id(),
             key: session.key.clone(),
             lifetime: lifetime.unwrap_or(Duration::from_millis(most / 2)),
+            has_default_lifetime: lifetime.is_none(),
             chain_time: TimeMs::ZERO,
         }
     }
 
     /// Asks for the chain's time. If that is ahead of this machine's clock, warns, counts lifetimes from it from now on
-    /// and returns it.
+    /// and returns it. Also calls [`Self::follow_max_lifetime`].
     pub(crate) async fn follow_chain_time(&mut self, session: &Session, output: Output) -> Option<TimeMs> {
-        self.chain_time = chain_time::if_ahead(session, output).await?;
+        let (ahead, _) = tokio::join!(chain_time::if_ahead(session, output), self.follow_max_lifetime(session));
+        self.chain_time = ahead?;
         Some(self.chain_time)
+    }
+
+    /// Shortens a default lifetime if the network has lowered its maximum since the genesis. Returns whether it did.
+    pub(super) async fn follow_max_lifetime(&mut self, session: &Session) -> bool {
+        if !self.has_default_lifetime {
+            return false;
+        }
+        let wait = session.timeout.unwrap_or(chain_time::WAIT);
+        let membership = session.membership(Consistency::Local, wait).await;
+        let half = membership.map(|membership| Duration::from_millis(membership.parameters.max_lifetime_ms / 2));
+        let shorter = half.filter(|half| *half < self.lifetime);
+        self.lifetime = shorter.unwrap_or(self.lifetime);
+        shorter.is_some()
     }
 
     /// Signs with this key for this network.
@@ -55,6 +74,7 @@ impl Signer {
             network,
             key,
             lifetime,
+            has_default_lifetime: false,
             chain_time: TimeMs::ZERO,
         }
     }
@@ -74,6 +94,10 @@ impl Signer {
 
     /// Signs a transaction.
     pub(crate) fn sign(&self, operations: Vec<Operation>, memo: Vec<u8>) -> Result<SignedTransaction, Failure> {
-        Ok(SignedTransaction::sign(self.body(operations, memo)?, &self.key)?)
+        SignedTransaction::sign(self.body(operations, memo)?, &self.key).map_err(|error| match error {
+            DecodeError::TooLong { .. } => Failure::usage(format!("the transaction has {error}"))
+                .hint("split it, or keep large values elsewhere and store their hash with `tx put --hash-file`"),
+            error => error.into(),
+        })
     }
 }

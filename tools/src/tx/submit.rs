@@ -12,7 +12,7 @@ use super::deliver::{Content, Delivery, Parcel};
 use super::saved::Reader;
 use super::sign::Signer;
 use super::wait::Wait;
-use super::{receipt_done, receipt_json, receipt_text, without_effect};
+use super::{outcome_text, receipt_done, receipt_json, without_effect};
 use crate::cli::{Global, Identity};
 use crate::failure::Failure;
 use crate::output::Output;
@@ -23,7 +23,7 @@ use crate::value::with;
 /// Send the signed transactions in a file. Transactions that were already executed have no further effect.
 #[derive(Args, Debug)]
 pub(crate) struct Submit {
-    /// A file written by `tx import --save` or `tx put --save`.
+    /// A file written by the --save option of `tx put`, `tx delete`, `tx apply` or `tx import`.
     file: PathBuf,
     #[command(flatten)]
     wait: Wait,
@@ -37,10 +37,10 @@ impl Submit {
         self.wait.check(&session)?;
         let network = session.genesis.network_id();
         // The whole file is read before anything of it is sent: a damaged one is told at once.
-        let mut count = 0_u64;
+        let (mut count, mut last) = (0_u64, None);
         let mut reader = Reader::open(&self.file, network)?;
         for transaction in &mut reader {
-            transaction?;
+            last = Some(transaction?);
             count = count.saturating_add(1);
         }
         if reader.torn() {
@@ -48,10 +48,10 @@ impl Submit {
                 "the last line of the file was cut off while it was written, so it was never sent; it is left out",
             );
         }
-        if count == 0 {
+        let Some(last) = last else {
             let text = format!("{}: holds no transaction", self.file.display());
             return Err(Failure::general("empty", text));
-        }
+        };
         let source = Reader::open(&self.file, network)?.map(|transaction| transaction.map(signed));
         let (summary, result, waited) = session.run(async {
             let before = executed_before(&session, global.timeout).await?;
@@ -68,9 +68,9 @@ impl Submit {
         })?;
         if let (1, Some(receipt), Ok(())) = (count, summary.last, &result) {
             let json = with(receipt_json(&receipt), [("already", (summary.already == 1).into())]);
-            let text = waited.text(receipt_text(&receipt));
+            let text = waited.text(outcome_text(&receipt, &last.body().operations));
             output.done(&waited.add_to(json), text, receipt_done(&receipt))?;
-            without_effect(&receipt)?;
+            without_effect(&receipt, &last.body().operations)?;
             return waited.verdict();
         }
         output.done(

@@ -127,6 +127,29 @@ fn a_printed_continuation_works_for_every_key_and_keeps_the_height() {
         assert_eq!(follow(&network, command, change), expected, "{command}");
     }
 
+    // Each change is to a key that the reverse scan has yet to reach.
+    let change = || drop(put(&network, keys[0], "new"));
+    let descending = ["5", "4", "3", "2", "1", "0"];
+    assert_eq!(
+        follow(&network, "scan --reverse --hex --end fffe --limit 4", change),
+        descending
+    );
+    assert_eq!(
+        follow(&network, "scan --reverse --end hex:ff --limit 1", || ()),
+        ["3", "2", "1", "new"]
+    );
+    network.quipu(&["tx", "put", "z", "9", "--wait", "certified"]).expect(0);
+    for command in [
+        "scan --after '#' --end hex:ff --limit 1",
+        "scan --after '#' --end hex:ff --limit 1 --proof",
+    ] {
+        assert_eq!(follow(&network, command, || ()), ["2", "3"], "{command}");
+    }
+    for (options, message) in [("--reverse", "ascending order"), ("--end k --out p", "would reveal")] {
+        let refused = in_shell(&network, &format!("scan --proof {options}")).expect(2);
+        assert!(refused.err.contains(message), "{}", refused.err);
+    }
+
     put(&network, b"it's", "second");
     let history = follow(&network, "history \"it's\" --limit 1", || {
         drop(put(&network, b"it's", "late"));
@@ -145,6 +168,8 @@ fn http_pages_keep_their_height_on_other_nodes_and_a_lagging_node_does_not_cut_t
     }
     let routes = ["/v1/state/default?limit=1", "/v1/history/default/a?limit=1"];
     let [scan, history] = routes.map(|route| get(&nodes[0], route, 200));
+    let reverse = "/v1/state/default?limit=1&reverse=true&end=d";
+    let descending = get(&nodes[0], reverse, 200);
     put(&network, b"a", "4");
     put(&network, b"b", "new");
     put(&network, b"bb", "new");
@@ -160,6 +185,12 @@ fn http_pages_keep_their_height_on_other_nodes_and_a_lagging_node_does_not_cut_t
     };
     assert_eq!(rest(routes[0], &scan), ["old", "same"]);
     assert_eq!(rest(routes[1], &history), ["2", "3"]);
+    assert_eq!(
+        [values(&descending), rest(reverse, &descending)].concat(),
+        ["same", "old", "3"]
+    );
+    assert_eq!(values(&get(&nodes[0], "/v1/state/default?end=%62b", 200)), ["4", "new"]);
+    get(&nodes[0], "/v1/state/default?reverse=yes", 400);
 
     // The node that missed those blocks is the only one left.
     network.down();
@@ -231,4 +262,46 @@ fn an_event_says_whether_its_transaction_is_certified() {
     let data = lines.find_map(|line| line.strip_prefix("data: ").map(str::to_owned));
     let event: Value = serde_json::from_str(&data.unwrap()).unwrap();
     assert_eq!(event["certified"], true, "{event}");
+}
+
+#[test]
+fn a_missing_namespace_is_named_and_a_removed_one_stays_readable() {
+    let network = Network::up(1);
+    let node = &network.status()[0];
+    let run = |line: &str| in_shell(&network, line);
+    for read in [
+        "scan",
+        "get k",
+        "scan --consistency local",
+        "scan --proof",
+        "get k --proof",
+    ] {
+        let missing = run(&format!("{read} --namespace old")).expect(4);
+        let expected =
+            "error: there is no namespace 'old' in this network\nhint: pass one of these with --namespace: default";
+        assert!(missing.err.contains(expected), "{read}: {}", missing.err);
+    }
+    let detail = |path| text(&get(node, path, 404)["detail"]);
+    assert!(detail("/v1/state/old/k").contains("no namespace 'old'"));
+    assert!(!detail("/v1/state/default/k").contains("no namespace"));
+
+    run("namespace add old --writers everyone").expect(0);
+    assert_eq!(run("scan --namespace old").expect(0).out, "");
+    assert_eq!(get(node, "/v1/state/old", 200)["namespace_exists"], true);
+    run("tx put k v --namespace old").expect(0);
+
+    run("namespace remove old").expect(0);
+    assert_eq!(run("scan --namespace old").expect(0).out, "k\tv\n");
+    assert_eq!(run("scan other --namespace old").expect(0).out, "");
+    assert!(
+        run("get other --namespace old")
+            .expect(4)
+            .err
+            .contains("no key 'other'")
+    );
+    let page = get(node, "/v1/state/old", 200);
+    assert_eq!(
+        (values(&page).concat(), &page["namespace_exists"]),
+        ("v".to_owned(), &false.into())
+    );
 }

@@ -1,1 +1,168 @@
-//! Deletes, atomic transactions, offline signing, file hashes and range scans.
+//! Transactions from the command line: deletes, files of operations, offline signing and file hashes.
+
+use std::fs::{self, File};
+
+use serde_json::{Value, json};
+
+use crate::run::network::Network;
+use crate::run::{Said, quipu_json, said, text};
+
+/// Runs `quipu` with JSON output. Arguments are split at spaces.
+fn run(network: &Network, line: &str) -> Said {
+    network.quipu(&line.split(' ').collect::<Vec<_>>())
+}
+
+/// Like [`run`], with text output.
+fn run_text(network: &Network, line: &str) -> Said {
+    said(&mut network.plain(&line.split(' ').collect::<Vec<_>>()))
+}
+
+/// Runs `tx apply -` with these operations on standard input.
+fn apply(network: &Network, operations: &Value) -> Said {
+    fs::write(network.path("operations.json"), operations.to_string()).unwrap();
+    let input = File::open(network.path("operations.json")).unwrap();
+    said(network.command(&["tx", "apply", "-"]).stdin(input))
+}
+
+fn state(network: &Network) -> String {
+    run_text(network, "scan").expect(0).out.replace('\t', "=")
+}
+
+#[test]
+fn deletes_and_lists_of_operations_are_atomic_and_name_what_failed() {
+    let network = Network::up(1);
+    run(&network, "tx put a 1").expect(0);
+    let version = run(&network, "get a").expect(0).json()["version"].clone();
+    for condition in ["--if-absent", "--if-value 2", "--if-version 0.0"] {
+        let failed = run(&network, &format!("tx delete a {condition}")).expect(6).json();
+        assert_eq!(failed["failed_operation"], "0", "{condition}");
+    }
+
+    let mut operations = json!([
+        {"op": "require", "key": "a", "version": version},
+        {"op": "put", "key": {"hex": "ff"}, "value": {"hex": "fe"}},
+        {"op": "delete", "key": "a"},
+        {"op": "require", "key": "b\n", "value": "yes"},
+    ]);
+    assert_eq!(apply(&network, &operations).expect(6).json()["failed_operation"], "3");
+    let named = "operation 3: the required condition did not hold (require 'b\\n' in default to have value 'yes')";
+    for line in [
+        "tx apply operations.json --save failed.signed",
+        "tx submit failed.signed",
+    ] {
+        let failed = run_text(&network, line).expect(6);
+        assert!(
+            failed.out.contains(named) && failed.err.contains(named),
+            "{line}: {}",
+            failed.out
+        );
+    }
+    assert_eq!(state(&network), "a=1\n");
+
+    operations[3] = json!({"op": "delete", "key": "b", "namespace": "nowhere"});
+    let (code, message) = apply(&network, &operations).expect(6).error();
+    assert_eq!(code, "not_permitted");
+    assert!(message.ends_with("(delete 'b' in nowhere)"), "{message}");
+    operations[3] = json!({"op": "delete", "kye": "b"});
+    let (_, message) = apply(&network, &operations).expect(2).error();
+    assert!(message.starts_with("standard input: operation 3, line 1"), "{message}");
+    let (_, message) = run(&network, "tx apply /dev/zero").expect(2).error();
+    assert!(message.contains("at most 4194304 bytes"), "{message}");
+    operations[3] = json!({"op": "put", "key": "b", "value": "x".repeat(300_000)});
+    let (_, message) = apply(&network, &operations).expect(2).error();
+    assert!(message.starts_with("the transaction has 300"), "{message}");
+
+    operations[3] = json!({"op": "require", "key": "a", "absent": true});
+    let applied = apply(&network, &operations).expect(0).json();
+    assert_eq!(applied.get("failed_operation"), Some(&Value::Null));
+    assert_eq!(state(&network), "hex:ff=hex:fe\n");
+    run(&network, "tx delete --hex ff --if-value fe").expect(0);
+    assert_eq!(state(&network), "");
+    run(&network, "tx delete a --if-present").expect(6);
+}
+
+#[test]
+fn transactions_signed_offline_take_effect_only_when_they_are_submitted() {
+    let network = Network::up(1);
+    let offline = tempfile::tempdir().unwrap();
+    for file in ["genesis.toml", "client.key"] {
+        fs::copy(network.path(file), offline.path().join(file)).unwrap();
+    }
+    fs::write(
+        offline.path().join("list"),
+        r#"[{"op": "put", "key": "b", "value": "2"}]"#,
+    )
+    .unwrap();
+    let sign = |command: &str, file: &str| {
+        let line = format!("tx {command} --offline --save {file} --network genesis.toml --key client.key");
+        let signed = quipu_json(offline.path(), &line.split(' ').collect::<Vec<_>>());
+        fs::copy(offline.path().join(file), network.path(file)).unwrap();
+        signed.expect(0).json()
+    };
+    let files = [("put a 1", "put"), ("apply list", "apply"), ("delete a", "delete")];
+    let signed = files.map(|(command, file)| sign(command, file));
+    assert_eq!(state(&network), "");
+    for (((_, file), signed), after) in files.iter().zip(signed).zip(["a=1\n", "a=1\nb=2\n", "b=2\n"]) {
+        let executed = run(&network, &format!("tx submit {file}")).expect(0).json();
+        assert_eq!(executed["id"], signed["id"]);
+        assert_eq!(state(&network), after);
+    }
+
+    let later = sign("put c 3 --expires-in 2h", "later");
+    let [from, until] = ["valid_from", "expires_at"].map(|name| text(&later[name]).parse::<u64>().unwrap());
+    assert_eq!(until - from, 600_000);
+    run(&network, "tx submit later").expect(6);
+    run(&network, "tx put c 3 --offline").expect(2);
+    run(&network, "tx put c 3 --offline --save c --wait certified").expect(2);
+
+    // The default expiry follows a maximum lifetime that is lower than the one in the genesis.
+    run(&network, "parameter set max_lifetime 1min").expect(0);
+    run(&network, "tx put c 3").expect(0);
+    run(&network, "tx put c 3 --expires-in 5min").expect(6);
+    fs::write(network.path("records.ndjson"), "{\"id\": \"d\"}\n").unwrap();
+    run(&network, "tx import records.ndjson --key id").expect(0);
+}
+
+#[test]
+fn a_receipt_verifies_only_the_file_whose_hash_took_effect() {
+    let network = Network::up(1);
+    // The million-letter test vector of SHA-256, which is larger than a transaction.
+    let hash = "sha256:cdc76e5c9914fb9281a1c7e284d73e67f1809a48a497200e046d39ccc7112cd0";
+    fs::write(network.path("original"), "a".repeat(1_000_000)).unwrap();
+    fs::write(network.path("changed"), "a".repeat(999_999) + "b").unwrap();
+    let verify = |executed: Said, file: &str| {
+        let id = text(&executed.json()["id"]);
+        run(&network, &format!("receipt get {id} --out receipt")).expect(0);
+        run(
+            &network,
+            &format!("receipt verify receipt --genesis genesis.toml --file {file}"),
+        )
+    };
+    let put = |options| run(&network, &format!("tx put doc --hash-file original {options}"));
+
+    let matched = verify(put("--if-absent").expect(0), "original").expect(0).json();
+    let expected = json!({"file": "original", "hash": hash, "namespace": "default", "key": "doc"});
+    assert_eq!(matched["matched"], expected);
+    assert_eq!(run(&network, "get doc").expect(0).json()["value"], hash);
+    assert_eq!(
+        verify(put("--if-present"), "changed").expect(3).error().0,
+        "another_file"
+    );
+    assert_eq!(
+        verify(put("--if-absent"), "original").expect(3).error().0,
+        "not_applied"
+    );
+
+    let with_hash = |op| json!({"op": op, "key": "doc", "value": hash});
+    for (operations, code) in [
+        (json!([with_hash("put"), with_hash("require")]), 0),
+        (json!([with_hash("require")]), 3),
+        (
+            json!([with_hash("put"), {"op": "put", "key": "doc", "value": "other"}]),
+            3,
+        ),
+        (json!([with_hash("put"), {"op": "delete", "key": "doc"}]), 3),
+    ] {
+        verify(apply(&network, &operations).expect(0), "original").expect(code);
+    }
+}

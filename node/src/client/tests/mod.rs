@@ -1,5 +1,7 @@
 //! A client and real nodes on loopback: many calls at a time, failover, refusal, exactly one fate of a submission.
 
+mod ranges;
+
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::net::SocketAddr;
