@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 
 use super::Api;
 use super::asked::Asked;
+use super::certificate::{self, CertifiedBy};
 use super::chain::{BlockSummary, Item};
 use super::forms::{Digest, Number};
 use super::hashes;
@@ -45,6 +46,8 @@ pub(super) struct BlockView {
     state_digest: Digest,
     /// The header's bytes, as hex: the hash is over them.
     header: String,
+    /// The first certificate of this block or of a later one; null if this node has none yet.
+    certified_by: Option<CertifiedBy>,
 }
 
 /// The newest blocks
@@ -76,7 +79,7 @@ pub(super) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -
         Some(before) => before.previous().map(|below| below.min(newest)),
         None => Some(newest),
     };
-    let (members, mut blocks, mut bytes, mut next) = (api.service.members.now(), Vec::new(), 0_usize, first);
+    let (mut blocks, mut bytes, mut next) = (Vec::new(), 0_usize, first);
     while let Some(height) = next {
         if blocks.len() >= usize::try_from(limit).unwrap_or(usize::MAX) || bytes >= PAGE_BYTES {
             break;
@@ -88,7 +91,7 @@ pub(super) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -
             Ok(None) | Err(_) => break,
         };
         bytes = bytes.saturating_add(seen.block.size());
-        blocks.push(seen.summary(&members));
+        blocks.push(seen.summary());
         next = height.previous();
         // Others have their turn.
         tokio::task::yield_now().await;
@@ -129,14 +132,15 @@ pub(super) async fn get(State(api): State<Api>, room: Room, asked: Asked) -> Res
     if asked.raw {
         return room.raw(seen.block.encode(), [("quipu-height", height.to_string())]);
     }
-    let (members, header) = (api.service.members.now(), seen.block.header());
+    let header = seen.block.header();
     room.json(&BlockView {
-        summary: seen.summary(&members),
-        transactions: seen.items(&members),
+        summary: seen.summary(),
+        transactions: seen.items(),
         body_root: header.body_root.into(),
         executed: header.executed.height.into(),
         state_digest: header.executed.state_digest.into(),
         header: hex::encode(seen.block.header_bytes()),
+        certified_by: certificate::first_covering(&api, height)?,
     })
 }
 

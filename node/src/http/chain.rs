@@ -1,8 +1,8 @@
 //! Keeps executed blocks as the API shows them: each is read and decoded once for all who ask, and what is said of its
 //! transactions is written once.
 //!
-//! Invariant: only executed blocks are here, and those never change; there are few, so memory is bounded. A name is
-//! that of the last committed membership: whoever has left has none.
+//! Invariant: only executed blocks are here, and those never change; there are few, so memory is bounded. Names of
+//! members and nodes come from the membership that was in force at the block.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -11,13 +11,14 @@ use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::merkle;
 use quipu_ledger::block::{Block, Kind};
 use quipu_ledger::membership::Membership;
-use quipu_ledger::operation::{Condition, Operation};
-use quipu_ledger::result::Outcome;
+use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::SignedTransaction;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::forms::{Digest, Number, Place, Text};
+use super::forms::{Digest, Number, Text};
+use super::memberships::Memberships;
+use super::operation::{self, KeyView, OperationView};
 use super::problem::Problem;
 use crate::client_protocol::Unavailable;
 use crate::client_service::ClientService;
@@ -28,6 +29,7 @@ const REMEMBERED: usize = 16;
 /// See the module.
 pub(super) struct Chain {
     service: Arc<ClientService>,
+    pub(super) memberships: Memberships,
     /// The one that was asked for last comes first.
     recent: Mutex<VecDeque<Arc<Seen>>>,
     /// The newest certified block that was looked up, and the height up to which its header commits to results.
@@ -38,6 +40,8 @@ pub(super) struct Chain {
 pub(super) struct Seen {
     pub(super) block: Block,
     pub(super) outcomes: Vec<Outcome>,
+    /// The membership in force at this block.
+    members: Arc<Membership>,
     /// Over its transactions.
     tree: OnceLock<merkle::Tree>,
     /// What subscribers are told of each transaction, as far as somebody wants to know.
@@ -64,7 +68,7 @@ pub(super) struct BlockSummary {
     kind: BlockKind,
     /// Slot of the node that made it.
     proposer: Number,
-    /// Name of that node; null where it has left.
+    /// Name of that node at this height; null if it was not in the membership.
     leader: Option<String>,
     /// Its transactions.
     count: Number,
@@ -101,13 +105,28 @@ pub(super) enum Status {
 pub(super) struct Item {
     id: Digest,
     sender: Digest,
-    /// Name of the sender; null where it has left.
-    member: Option<String>,
+    #[serde(flatten)]
+    names: SenderNames,
     status: Status,
     /// Why it failed.
     reason: Option<&'static str>,
     /// How many it has.
     operations: Number,
+    /// Time of the block, in ms since 1970.
+    time: Number,
+    /// Index, from 0, of the operation that made it fail; null if no single operation did.
+    failed_operation: Option<Number>,
+    /// The kind, namespace and key of its first 3 operations.
+    keys: Vec<KeyView>,
+}
+
+/// The names of a transaction's sender at the height of its block.
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+pub(super) struct SenderNames {
+    /// The sender's member name at that height; null if the sender was not a member.
+    member: Option<String>,
+    /// The sender's organisation at that height; null if the sender was not a member.
+    organisation: Option<String>,
 }
 
 /// What became of a transaction.
@@ -124,6 +143,8 @@ pub(super) struct TransactionResult {
     pub(super) block: Digest,
     /// Whether a majority of the voters has signed what came of it: then there is a receipt.
     pub(super) certified: bool,
+    /// Index, from 0, of the operation that made it fail; null if no single operation did.
+    pub(super) failed_operation: Option<Number>,
 }
 
 /// A transaction and what became of it.
@@ -131,9 +152,11 @@ pub(super) struct TransactionResult {
 pub(super) struct Transaction {
     #[serde(flatten)]
     result: TransactionResult,
+    /// Time of the block, in ms since 1970.
+    time: Number,
     sender: Digest,
-    /// Name of the sender; null where it has left.
-    member: Option<String>,
+    #[serde(flatten)]
+    names: SenderNames,
     /// Sixteen bytes, as hex.
     nonce: String,
     /// ms since 1970.
@@ -158,54 +181,10 @@ pub(super) struct MerklePath {
     path: Vec<Digest>,
 }
 
-/// What a transaction does.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-#[serde(tag = "kind", rename_all = "lowercase")]
-pub(super) enum OperationView {
-    /// Sets a key.
-    Put {
-        /// Where.
-        namespace: String,
-        /// Which.
-        key: Text,
-        /// To what.
-        value: Text,
-    },
-    /// Removes a key.
-    Delete {
-        /// Where.
-        namespace: String,
-        /// Which.
-        key: Text,
-    },
-    /// Does nothing, but lets all of it fail where the condition does not hold.
-    Require {
-        /// Where.
-        namespace: String,
-        /// Which.
-        key: Text,
-        /// What must hold.
-        condition: ConditionView,
-    },
-}
-
-/// What must hold of a key.
-#[derive(Clone, Debug, Serialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum ConditionView {
-    /// There is no value.
-    Absent,
-    /// There is one.
-    Present,
-    /// It was written there.
-    Version(Place),
-    /// It is this one.
-    Value(Text),
-}
-
 impl Chain {
     pub(super) fn new(service: Arc<ClientService>) -> Self {
         Self {
+            memberships: Memberships::new(Arc::clone(&service)),
             service,
             recent: Mutex::default(),
             certified: Mutex::default(),
@@ -217,14 +196,22 @@ impl Chain {
         if let Some(seen) = self.remembered(height) {
             return Ok(Some(seen));
         }
-        let Some((block, outcomes)) = self.service.executed_block(height)? else {
+        let Some(seen) = self.read(height)?.map(Arc::new) else {
             return Ok(None);
         };
-        let seen = Arc::new(Seen::new(block, outcomes));
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         recent.truncate(REMEMBERED.saturating_sub(1));
         recent.push_front(Arc::clone(&seen));
         Ok(Some(seen))
+    }
+
+    /// Like [`Self::block`], but bypasses the cache, so that a long read does not evict the newest blocks.
+    pub(super) fn read(&self, height: Height) -> Result<Option<Seen>, Unavailable> {
+        let Some((block, outcomes)) = self.service.executed_block(height)? else {
+            return Ok(None);
+        };
+        let members = self.memberships.get(block.header().membership)?;
+        Ok(Some(Seen::new(block, outcomes, members)))
     }
 
     /// Whether a majority has signed a header that commits to the results of the block at `height`.
@@ -253,11 +240,12 @@ impl Chain {
 }
 
 impl Seen {
-    fn new(block: Block, outcomes: Vec<Outcome>) -> Self {
+    fn new(block: Block, outcomes: Vec<Outcome>, members: Arc<Membership>) -> Self {
         let told = block.transactions().iter().map(|_| EventJson::default()).collect();
         Self {
             block,
             outcomes,
+            members,
             tree: OnceLock::new(),
             told,
         }
@@ -267,7 +255,7 @@ impl Seen {
         self.block.header().height
     }
 
-    pub(super) fn summary(&self, members: &Membership) -> BlockSummary {
+    pub(super) fn summary(&self) -> BlockSummary {
         let header = self.block.header();
         let failed = self.outcomes.iter().filter(|outcome| **outcome != Outcome::Applied);
         let certificate = self.block.body().certificate.as_ref();
@@ -283,7 +271,7 @@ impl Seen {
                 Kind::Membership => BlockKind::Membership,
             },
             proposer: header.proposer.into(),
-            leader: node_name(members, header.proposer),
+            leader: node_name(&self.members, header.proposer),
             count: self.block.transactions().len().into(),
             failed: failed.count().into(),
             certificate: certificate.map(|certificate| certificate.height.into()),
@@ -291,34 +279,41 @@ impl Seen {
     }
 
     /// Its transactions, in order.
-    pub(super) fn items(&self, members: &Membership) -> Vec<Item> {
+    pub(super) fn items(&self) -> Vec<Item> {
         let transactions = self.block.transactions().iter().enumerate();
         let item = |(position, transaction): (usize, &SignedTransaction)| {
-            let (status, reason) = self.fate(position);
-            let sender = transaction.body().sender;
+            let (body, (status, reason, failed_operation)) = (transaction.body(), self.outcome(position));
             Item {
                 id: transaction.id().into(),
-                sender: sender.into(),
-                member: members.member(&sender).map(|member| member.name.clone()),
+                sender: body.sender.into(),
+                names: self.sender_names(transaction),
                 status,
                 reason,
-                operations: transaction.body().operations.len().into(),
+                operations: body.operations.len().into(),
+                time: self.block.header().time.into(),
+                failed_operation,
+                keys: operation::keys(&body.operations),
             }
         };
         transactions.map(item).collect()
     }
 
-    fn fate(&self, position: usize) -> (Status, Option<&'static str>) {
-        match self.outcomes.get(position) {
-            Some(Outcome::Failed(reason)) => (Status::Failed, Some(reason.code())),
-            _ => (Status::Applied, None),
+    fn outcome(&self, position: usize) -> (Status, Option<&'static str>, Option<Number>) {
+        outcome_fields(self.outcomes.get(position).copied().unwrap_or(Outcome::Applied))
+    }
+
+    pub(super) fn sender_names(&self, transaction: &SignedTransaction) -> SenderNames {
+        let member = self.members.member(&transaction.body().sender);
+        SenderNames {
+            member: member.map(|member| member.name.clone()),
+            organisation: member.map(|member| member.organisation.clone()),
         }
     }
 
     /// A transaction as it is shown; none beyond the last.
-    pub(super) fn transaction(&self, position: usize, certified: bool, members: &Membership) -> Option<Transaction> {
+    pub(super) fn transaction(&self, position: usize, certified: bool) -> Option<Transaction> {
         let transaction = self.block.transactions().get(position)?;
-        let (body, (status, reason)) = (transaction.body(), self.fate(position));
+        let (body, (status, reason, failed_operation)) = (transaction.body(), self.outcome(position));
         Some(Transaction {
             result: TransactionResult {
                 id: transaction.id().into(),
@@ -328,9 +323,11 @@ impl Seen {
                 position: position.into(),
                 block: self.block.hash().into(),
                 certified,
+                failed_operation,
             },
+            time: self.block.header().time.into(),
             sender: body.sender.into(),
-            member: members.member(&body.sender).map(|member| member.name.clone()),
+            names: self.sender_names(transaction),
             nonce: hex::encode(body.nonce),
             expires_at: body.expires_at.into(),
             memo: body.memo.as_slice().into(),
@@ -341,7 +338,7 @@ impl Seen {
     }
 
     /// The same with the way to the root.
-    pub(super) fn proven(&self, position: usize, certified: bool, members: &Membership) -> Option<Transaction> {
+    pub(super) fn proven(&self, position: usize, certified: bool) -> Option<Transaction> {
         let tree = self
             .tree
             .get_or_init(|| merkle::Tree::new(self.block.body().items.leaves()));
@@ -350,53 +347,35 @@ impl Seen {
             size: proof.count.into(),
             path: proof.path.into_iter().map(Digest::from).collect(),
         });
-        let transaction = self.transaction(position, certified, members)?;
+        let transaction = self.transaction(position, certified)?;
         Some(Transaction { merkle, ..transaction })
     }
 
     /// What subscribers are told of a transaction, written once for all of them.
-    pub(super) fn told(&self, position: usize, certified: bool, members: &Membership) -> &[u8] {
+    pub(super) fn told(&self, position: usize, certified: bool) -> &[u8] {
         self.told.get(position).map_or(&[], |told| {
             let json = if certified { &told.certified } else { &told.uncertified };
             json.get_or_init(|| {
-                let transaction = self.transaction(position, certified, members);
+                let transaction = self.transaction(position, certified);
                 serde_json::to_vec(&transaction).unwrap_or_default().into()
             })
         })
     }
 }
 
+/// The fields `status`, `reason` and `failed_operation` of an outcome.
+pub(super) fn outcome_fields(outcome: Outcome) -> (Status, Option<&'static str>, Option<Number>) {
+    let Outcome::Failed(reason) = outcome else {
+        return (Status::Applied, None, None);
+    };
+    let operation = match reason {
+        Reason::NotPermitted { operation } | Reason::RequirementFailed { operation } => Some(operation.into()),
+        Reason::Expired | Reason::Duplicate | Reason::ExpiryTooFar | Reason::UnknownMember => None,
+    };
+    (Status::Failed, Some(reason.code()), operation)
+}
+
 /// The name of the node in a slot.
 pub(super) fn node_name(members: &Membership, slot: Slot) -> Option<String> {
     members.in_slot(slot).next().map(|node| node.name.clone())
-}
-
-impl From<&Operation> for OperationView {
-    fn from(operation: &Operation) -> Self {
-        let (namespace, key) = (operation.namespace().to_string(), operation.key().into());
-        match operation {
-            Operation::Put { value, .. } => Self::Put {
-                namespace,
-                key,
-                value: value.as_slice().into(),
-            },
-            Operation::Delete { .. } => Self::Delete { namespace, key },
-            Operation::Require { condition, .. } => Self::Require {
-                namespace,
-                key,
-                condition: condition.into(),
-            },
-        }
-    }
-}
-
-impl From<&Condition> for ConditionView {
-    fn from(condition: &Condition) -> Self {
-        match condition {
-            Condition::Absent => Self::Absent,
-            Condition::Present => Self::Present,
-            Condition::Version(version) => Self::Version((*version).into()),
-            Condition::Value(value) => Self::Value(value.as_slice().into()),
-        }
-    }
 }

@@ -16,7 +16,6 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use quipu_crypto::id::Height;
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::membership::Membership;
 use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Interval, MissedTickBehavior, interval};
@@ -170,13 +169,7 @@ impl Cursor {
     }
 
     /// The next piece of a block; goes on to the block above once this one is complete.
-    fn take(
-        &mut self,
-        seen: &Seen,
-        (filter, kinds): (&Filter, Kinds),
-        certified: bool,
-        members: &Membership,
-    ) -> Vec<u8> {
+    fn take(&mut self, seen: &Seen, (filter, kinds): (&Filter, Kinds), certified: bool) -> Vec<u8> {
         let mut piece = Vec::new();
         let height = self.height;
         for (position, transaction) in seen.block.transactions().iter().enumerate().skip(self.position) {
@@ -191,7 +184,7 @@ impl Cursor {
                 &mut piece,
                 "transaction",
                 &format!("{height}.{position}"),
-                seen.told(position, certified, members),
+                seen.told(position, certified),
             );
             if piece.len() >= PIECE {
                 self.position = position.saturating_add(1);
@@ -199,7 +192,7 @@ impl Cursor {
             }
         }
         if kinds != Kinds::Transactions && (self.begun || filter.is_all()) {
-            write(&mut piece, "block", &height.to_string(), &json(&seen.summary(members)));
+            write(&mut piece, "block", &height.to_string(), &json(&seen.summary()));
         }
         *self = height.next().into();
         piece
@@ -249,7 +242,6 @@ impl Follower {
         let api = Arc::clone(&self.api.0);
         let far = self.known.since(self.cursor.height) > FAR;
         let _turn = if far { api.searches.acquire().await.ok() } else { None };
-        let members = api.service.members.now();
         for searched in 0..SEARCHED {
             if self.cursor.height >= self.known {
                 return ControlFlow::Continue(());
@@ -260,7 +252,7 @@ impl Follower {
                 return ControlFlow::Break(self.cursor.height.previous().filter(|_| searched > 0).map(id_alone));
             };
             let certified = api.chain.is_certified(seen.height()) == Ok(true);
-            let piece = self.cursor.take(&seen, (&self.filter, self.kinds), certified, &members);
+            let piece = self.cursor.take(&seen, (&self.filter, self.kinds), certified);
             if !piece.is_empty() {
                 // Where there is no room, the stream ends: who comes again gets it then.
                 return ControlFlow::Break(api.visitors.part(self.visitor, piece));

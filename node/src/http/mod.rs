@@ -9,6 +9,7 @@
 mod asked;
 mod blocks;
 pub(crate) mod body;
+mod certificate;
 mod chain;
 pub(crate) mod credentials;
 mod events;
@@ -21,11 +22,14 @@ mod hashes;
 mod history;
 pub(crate) mod listener;
 mod login;
+mod memberships;
 mod network;
 mod openapi;
+mod operation;
 mod paging;
 pub(crate) mod problem;
 mod proxy;
+mod search;
 pub mod settings;
 mod state;
 mod tls;
@@ -58,6 +62,7 @@ use self::feed::Feed;
 use self::guard::Guard;
 use self::hashes::Hashes;
 use self::network::Neighbours;
+pub use self::operation::{operations_json, outlines_json};
 use self::problem::{Problem, WRONG_METHOD};
 pub use self::proxy::Proxy;
 use self::settings::Settings;
@@ -314,7 +319,7 @@ pub(crate) fn open(address: SocketAddr) -> Result<(SocketAddr, TcpListener), Htt
 
 fn router(settings: &Settings, api: &Api) -> Router {
     let ledger = Router::new()
-        .route("/v1/transactions", post(transactions::submit))
+        .route("/v1/transactions", post(transactions::submit).get(search::by_id_prefix))
         .route("/v1/transactions/{id}", get(transactions::get))
         .route("/v1/transactions/{id}/receipt", get(transactions::receipt))
         .route("/v1/blocks", get(blocks::list))

@@ -13,7 +13,7 @@ use utoipa::openapi::{ContentBuilder, OpenApi as Document, Ref, RefOr, ResponseB
 use utoipa::{Modify, OpenApi};
 
 use super::problem::Problem;
-use super::{blocks, events, login, network, state, transactions};
+use super::{blocks, events, history, login, network, search, state, transactions};
 
 /// What a caller may hear from every route.
 const EVERYWHERE: [(&str, &str); 6] = [
@@ -45,7 +45,7 @@ const OF_MEMBERS: [(&str, &str); 1] = [("401", "A token is needed")];
     ),
     servers((url = ".", description = "The node that serves this document, also under a sub-path of a proxy")),
     paths(
-        transactions::submit, transactions::get, transactions::receipt,
+        transactions::submit, search::by_id_prefix, transactions::get, transactions::receipt,
         blocks::list, blocks::get,
         state::list, state::get, history::history, state::proof,
         network::network, network::nodes, network::status,

@@ -12,7 +12,6 @@ use axum::response::{IntoResponse as _, Response};
 use base64ct::{Base64, Encoding as _};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
-use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -21,7 +20,7 @@ use utoipa::ToSchema;
 
 use super::asked::Asked;
 use super::body::{self, Kind};
-use super::chain::{Status, Transaction, TransactionResult};
+use super::chain::{Transaction, TransactionResult, outcome_fields};
 use super::forms::Digest;
 use super::problem::{NOT_CERTIFIED, NOT_FOUND, Problem};
 use super::visitors::{Room, Visitor};
@@ -195,7 +194,7 @@ pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
         let transaction = seen.block.transactions().get(position).ok_or_else(|| not_found(id))?;
         return room.raw(transaction.bytes().to_vec(), [("quipu-height", height.to_string())]);
     }
-    let transaction = seen.proven(position, api.chain.is_certified(height)?, &api.service.members.now());
+    let transaction = seen.proven(position, api.chain.is_certified(height)?);
     room.json(&transaction.ok_or_else(|| not_found(id))?)
 }
 
@@ -295,10 +294,7 @@ impl Api {
     }
 
     fn result(&self, receipt: &Receipt) -> Result<TransactionResult, Problem> {
-        let (status, reason) = match receipt.outcome {
-            Outcome::Applied => (Status::Applied, None),
-            Outcome::Failed(reason) => (Status::Failed, Some(reason.code())),
-        };
+        let (status, reason, failed_operation) = outcome_fields(receipt.outcome);
         Ok(TransactionResult {
             id: receipt.id.into(),
             status,
@@ -307,6 +303,7 @@ impl Api {
             position: receipt.version.position.into(),
             block: receipt.block.into(),
             certified: self.chain.is_certified(receipt.version.height)?,
+            failed_operation,
         })
     }
 
