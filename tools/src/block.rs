@@ -1,12 +1,19 @@
 //! Keeps `block show`: one block of the chain, and how blocks look in output.
 
+mod fetch;
+mod origin;
+
 use clap::{Args, Subcommand};
 use quipu_crypto::id::Height;
 use quipu_ledger::block::{self, Kind};
+use quipu_ledger::operation::Version;
 use quipu_ledger::result::Outcome;
-use quipu_node::client_protocol::{Answer, Call};
+use quipu_node::client_protocol::{Answer, Call, Receipt};
 use serde_json::{Value, json};
 
+pub(crate) use self::fetch::Origins;
+pub(crate) use self::origin::Origin;
+use self::origin::short_list;
 use crate::cli::{Global, Identity};
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
@@ -48,25 +55,22 @@ impl Show {
         let session = Session::open(global, &self.identity)?;
         let call = Call::Block { height: self.height };
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-        let (block, last, recoveries) = session.run(async {
-            let (block, last) = read(session.call(call, wait).await?)?;
-            let recoveries = match &block {
-                Some(found) => scar::up_to(&session.client, found.block.header().membership, wait).await?,
-                None => Vec::new(),
-            };
-            Ok((block, last, recoveries))
-        })?;
-        match block {
-            Some(executed) => {
-                let json = with(executed.json(), [("recoveries", scar::to_json(&recoveries))]);
-                output.data(&json, executed.text() + &scar::lines(&recoveries))
-            }
-            None => {
+        let (executed, origins, recoveries) = session.run(async {
+            let (executed, last) = read(session.call(call, wait).await?)?;
+            let Some(executed) = executed else {
                 let height = self.height.unwrap_or(last);
                 let text = format!("block {height} is not executed yet; the last executed one is {last}");
-                Err(Failure::new(Exit::NotFound, "not_found", text).hint("`quipu watch` waits for new blocks"))
-            }
-        }
+                return Err(Failure::new(Exit::NotFound, "not_found", text).hint("`quipu watch` waits for new blocks"));
+            };
+            let origins = Origins::new(&session, wait).of_block(&executed).await?;
+            let recoveries = scar::up_to(&session.client, executed.block.header().membership, wait).await?;
+            Ok((executed, origins, recoveries))
+        })?;
+        let json = with(
+            executed.detailed_json(&origins),
+            [("recoveries", scar::to_json(&recoveries))],
+        );
+        output.data(&json, executed.text(&origins) + &scar::lines(&recoveries))
     }
 }
 
@@ -87,7 +91,28 @@ pub(crate) fn read(answer: Answer) -> Result<(Option<Executed>, Height), Failure
 }
 
 impl Executed {
-    /// As `block show` and `watch` write it.
+    /// As `block show` and `watch` write it. `origins` are those of its transactions.
+    pub(crate) fn detailed_json(&self, origins: &[Origin]) -> Value {
+        let details = self.receipts(origins);
+        let details = details.map(|(receipt, origin)| Origin::transaction_json(Some(origin), &receipt));
+        with(self.json(), [("transaction_details", details.collect())])
+    }
+
+    fn receipts<'a>(&self, origins: &'a [Origin]) -> impl Iterator<Item = (Receipt, &'a Origin)> {
+        let (height, block) = (self.block.header().height, self.block.hash());
+        let transactions = (0..).zip(origins).zip(&self.outcomes);
+        transactions.map(move |((position, origin), outcome)| {
+            let receipt = Receipt {
+                id: origin.transaction.id(),
+                version: Version { height, position },
+                outcome: *outcome,
+                block,
+            };
+            (receipt, origin)
+        })
+    }
+
+    /// The header's fields and the ids of the transactions.
     pub(crate) fn json(&self) -> Value {
         let header = self.block.header();
         let ids: Vec<String> = self.block.transactions().iter().map(|tx| tx.id().to_string()).collect();
@@ -112,9 +137,9 @@ impl Executed {
         })
     }
 
-    fn text(&self) -> String {
+    fn text(&self, origins: &[Origin]) -> String {
         let header = self.block.header();
-        let mut text = format!(
+        let text = format!(
             "height       {}\nhash         {}\nprevious     {}\nterm         {}\ntime         {}\nkind         {}\n\
              proposer     {}\nexecuted     {}\ntransactions {}",
             header.height,
@@ -127,15 +152,21 @@ impl Executed {
             header.executed.height,
             self.block.transactions().len(),
         );
-        for (position, transaction) in self.block.transactions().iter().enumerate() {
-            let outcome = self.outcomes.get(position).map_or("", |outcome| outcome_text(*outcome));
-            text.push_str(&format!("\n  {position}\t{}\t{outcome}", transaction.id()));
-        }
-        text
+        text + &self.transaction_lines(origins)
     }
 
-    /// One line, for `watch`.
-    pub(crate) fn line(&self) -> String {
+    /// An indented line for each transaction. Each starts with a line break.
+    pub(crate) fn transaction_lines(&self, origins: &[Origin]) -> String {
+        let line = |(receipt, origin): (Receipt, &Origin)| {
+            let (position, outcome) = (receipt.version.position, outcome_text(receipt.outcome));
+            let (sender, summary) = (origin.sender_text(), origin.summary(receipt.outcome));
+            format!("\n  {position}\t{}\t{outcome}\t{sender}\t{summary}", receipt.id)
+        };
+        self.receipts(origins).map(line).collect()
+    }
+
+    /// One line, for `watch`. If the block has transactions, a fifth column describes the first few.
+    pub(crate) fn line(&self, origins: &[Origin]) -> String {
         let header = self.block.header();
         let count = self.block.transactions().len();
         let failed = self
@@ -149,12 +180,16 @@ impl Executed {
             Kind::Opening => format!("node {} leads term {}", header.proposer, header.term),
             Kind::Membership => "membership".to_owned(),
         };
-        format!(
-            "{}\t{}\t{}\t{what}",
-            header.height,
-            time_text(header.time),
-            self.block.hash()
-        )
+        let (time, hash) = (time_text(header.time), self.block.hash());
+        let line = format!("{}\t{time}\t{hash}\t{what}", header.height);
+        let transactions: Vec<_> = self.receipts(origins).collect();
+        if transactions.is_empty() {
+            return line;
+        }
+        let summaries = short_list(&transactions, "; ", |(receipt, origin)| {
+            format!("{}: {}", origin.sender_text(), origin.summary(receipt.outcome))
+        });
+        format!("{line}\t{summaries}")
     }
 }
 

@@ -1,4 +1,4 @@
-//! Keeps `history`: all versions of a key, oldest first, deletions included.
+//! The `history` command: all versions of a key, oldest first, with the time, sender and operations of each.
 
 use clap::Args;
 use quipu_crypto::id::Height;
@@ -7,13 +7,14 @@ use quipu_ledger::shown::in_line;
 use quipu_node::client_protocol::VersionEntry;
 use serde_json::{Value, json};
 
+use crate::block::{Origin, Origins};
 use crate::cli::Global;
 use crate::failure::{Exit, Failure};
 use crate::get::Reading;
 use crate::output::Output;
 use crate::scan::read_options;
 use crate::session::{READ_TIMEOUT, Session};
-use crate::value::{bytes_json, read_bytes, read_version, version_json};
+use crate::value::{bytes_json, read_bytes, read_version, version_json, with};
 
 /// Read all versions of a key, oldest first.
 #[derive(Args, Debug)]
@@ -42,40 +43,49 @@ impl History {
         let session = Session::open(global, &self.reading.identity)?;
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
         let options = read_options(&self.reading, self.after, self.at, self.limit);
-        let listing = session.run(async { Ok(session.client.history(namespace, &key, &options, wait).await?) })?;
-        let (versions, next, height) = (listing.items, listing.next, listing.height);
-        if versions.is_empty() && self.after.is_none() {
-            let until = self.at.map(|at| format!(" up to height {at}")).unwrap_or_default();
-            let text = format!("key '{}' was never written in namespace '{namespace}'{until}", self.key);
-            return Err(Failure::new(Exit::NotFound, "not_found", text).hint("`quipu scan` lists the keys"));
-        }
-        if output.is_json() {
-            let entry = |version| self.entry_json(&key, version);
-            let list: Vec<Value> = versions.iter().map(entry).collect();
-            let next = next.map(|next| next.to_string());
-            return output.line(json!({"entries": list, "next": next, "height": height.to_string()}));
-        }
-        for version in &versions {
-            let value = version
-                .value
-                .as_ref()
-                .map_or_else(|| "(deleted)".to_owned(), |value| in_line(value));
-            output.line(format_args!("{}\t{}\t{value}", version.version, version.id))?;
-        }
-        if let Some(next) = next {
-            output.note(format_args!("there is more: --after {next} --at {height}"));
-        }
-        Ok(())
+        session.run(async {
+            let listing = session.client.history(namespace, &key, &options, wait).await?;
+            let (versions, next, height) = (listing.items, listing.next, listing.height);
+            if versions.is_empty() && self.after.is_none() {
+                self.reading.expect_namespace(&session, self.at).await?;
+                let until = self.at.map(|at| format!(" up to height {at}")).unwrap_or_default();
+                let text = format!("key '{}' was never written in namespace '{namespace}'{until}", self.key);
+                return Err(Failure::new(Exit::NotFound, "not_found", text).hint("`quipu scan` lists the keys"));
+            }
+            let mut origins = Origins::new(&session, wait);
+            if output.is_json() {
+                let entry = |version: &_, origin: Option<&_>| self.entry_json(&key, version, origin);
+                let entries = Value::Array(origins.map_versions(&versions, entry).await?);
+                let page = json!({"next": next.map(|next| next.to_string()), "height": height.to_string()});
+                return output.line(with(page, [("entries", entries)]));
+            }
+            for line in origins.map_versions(&versions, entry_line).await? {
+                output.line(line)?;
+            }
+            if let Some(next) = next {
+                output.note(format_args!("there is more: --after {next} --at {height}"));
+            }
+            Ok(())
+        })
     }
 
-    fn entry_json(&self, key: &[u8], version: &VersionEntry) -> Value {
-        json!({
+    fn entry_json(&self, key: &[u8], version: &VersionEntry, origin: Option<&Origin>) -> Value {
+        let entry = json!({
             "namespace": self.reading.namespace.as_str(),
             "key": bytes_json(key),
             "value": version.value.as_ref().map(|value| bytes_json(value)),
             "version": version_json(version.version),
             "id": version.id.to_string(),
             "deleted": version.value.is_none(),
-        })
+        });
+        Origin::add_to_entry(origin, entry)
     }
+}
+
+/// Six columns, separated by tabs: version, transaction id, value, time, sender and operations.
+fn entry_line(version: &VersionEntry, origin: Option<&Origin>) -> String {
+    let value = version.value.as_ref();
+    let value = value.map_or_else(|| "(deleted)".to_owned(), |value| in_line(value));
+    let origin = Origin::history_columns(origin);
+    format!("{}\t{}\t{value}\t{origin}", version.version, version.id)
 }

@@ -8,7 +8,7 @@ use clap::Args;
 use quipu_crypto::id::Height;
 use quipu_node::client_protocol::Call;
 
-use crate::block::{self, Executed};
+use crate::block::{self, Executed, Origins};
 use crate::cli::{Global, Identity};
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
@@ -31,6 +31,9 @@ pub(crate) struct Watch {
     /// Exit when there are no more blocks to show, instead of waiting for new ones.
     #[arg(long)]
     once: bool,
+    /// In text output, add a line for each transaction below its block. JSON output always has every transaction.
+    #[arg(long)]
+    transactions: bool,
     #[command(flatten)]
     identity: Identity,
 }
@@ -43,7 +46,7 @@ impl Watch {
     }
 
     async fn follow(&self, session: &Session, patience: Duration, output: Output) -> Result<(), Failure> {
-        let mut shown = 0;
+        let (mut shown, mut fetcher) = (0, Origins::new(session, patience));
         let mut next = match self.from {
             Some(height) => height,
             None => ask(session, None, patience).await?.1.next(),
@@ -51,10 +54,13 @@ impl Watch {
         while self.limit.is_none_or(|limit| shown < limit) {
             let (block, last) = ask(session, Some(next), patience).await?;
             if let Some(executed) = block {
+                let origins = fetcher.of_block(&executed).await?;
                 if output.is_json() {
-                    output.line(executed.json())
+                    output.line(executed.detailed_json(&origins))
+                } else if self.transactions {
+                    output.line(executed.line(&[]) + &executed.transaction_lines(&origins))
                 } else {
-                    output.line(executed.line())
+                    output.line(executed.line(&origins))
                 }?;
                 shown = shown.saturating_add(1);
                 next = next.next();

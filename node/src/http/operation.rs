@@ -78,8 +78,8 @@ enum ConditionOutline {
     Present,
     /// The key's value has this version.
     Version(Place),
-    /// The key has a certain value, which is in the transaction.
-    Value,
+    /// The key has a certain value. Always null here; the transaction has it.
+    Value(Option<Text>),
 }
 
 /// The `operations` of a transaction, as the HTTP API shows them.
@@ -142,7 +142,7 @@ impl From<&Operation> for OperationOutline {
                 Condition::Absent => ConditionOutline::Absent,
                 Condition::Present => ConditionOutline::Present,
                 Condition::Version(version) => ConditionOutline::Version((*version).into()),
-                Condition::Value(_) => ConditionOutline::Value,
+                Condition::Value(_) => ConditionOutline::Value(None),
             }),
         };
         let target = operation.into();

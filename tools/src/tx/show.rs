@@ -8,11 +8,12 @@ use std::path::Path;
 use clap::Args;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{TimeMs, TransactionId};
-use quipu_node::client_protocol::{Answer, Call};
+use quipu_node::client_protocol::{Answer, Call, Receipt};
 use serde_json::json;
 
+use super::receipt_text;
 use super::saved::Reader;
-use super::{receipt_json, receipt_text};
+use crate::block::{Origin, Origins};
 use crate::cli::{Global, Identity};
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
@@ -38,8 +39,17 @@ impl Show {
         let session = Session::open(global, &self.identity)?;
         let (id, expires_at) = self.wanted(&session)?;
         let call = Call::Lookup { id, expires_at };
-        let (status, text) = match session.run(session.call(call, global.timeout.unwrap_or(READ_TIMEOUT)))? {
-            Answer::Executed(receipt) => return output.data(&receipt_json(&receipt), receipt_text(&receipt)),
+        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
+        let (answer, origin) = session.run(async {
+            let answer = session.call(call, wait).await?;
+            let origin = match &answer {
+                Answer::Executed(receipt) => Origins::new(&session, wait).of_receipt(receipt).await?,
+                _ => None,
+            };
+            Ok((answer, origin))
+        })?;
+        let (status, text) = match answer {
+            Answer::Executed(receipt) => return show_executed(&receipt, origin.as_ref(), output),
             Answer::Possible { time, height } => {
                 let until = expires_at.map_or_else(String::new, |until| format!(" until {}", time_text(until)));
                 let now = time_text(time);
@@ -59,7 +69,7 @@ impl Show {
             let none = serde_json::Value::Null;
             output.line(json!({
                 "id": id.to_string(), "status": status, "reason": none, "height": none, "position": none,
-                "expires_at": expires_at.map(|until| until.to_string()),
+                "failed_operation": none, "expires_at": expires_at.map(|until| until.to_string()),
             }))?;
         }
         let hint = match status {
@@ -96,4 +106,20 @@ impl Show {
             (None, _) => Err(Failure::usage(format!("{}: holds no transaction", path.display()))),
         }
     }
+}
+
+fn show_executed(receipt: &Receipt, origin: Option<&Origin>, output: Output) -> Result<(), Failure> {
+    let details = origin.map(|origin| origin.lines(receipt.outcome)).unwrap_or_default();
+    output.data(
+        &Origin::transaction_json(origin, receipt),
+        receipt_text(receipt) + &details,
+    )?;
+    if origin.is_none() {
+        output.note(format_args!(
+            "the time, sender and operations are not known: block {} is pruned, or not fetched yet, on every node that \
+             answered",
+            receipt.version.height
+        ));
+    }
+    Ok(())
 }

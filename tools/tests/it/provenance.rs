@@ -1,1 +1,334 @@
 //! Who wrote what and when, on the command line and over HTTP.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use quipu_crypto::id::{Height, TimeMs};
+use quipu_crypto::{key_file, random};
+use quipu_genesis::ceremony;
+use quipu_genesis::development::ORGANISATION;
+use quipu_genesis::text::write_time;
+use quipu_ledger::operation::{Condition, Namespace, Operation};
+use quipu_ledger::store::Store;
+use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+use quipu_node::clock;
+use serde_json::{Value, json};
+
+use crate::run::network::Network;
+use crate::run::{said, text};
+use crate::site::{replace_file, surroundings, wait_until};
+
+/// A network of one node, and the address of its HTTP API.
+struct Node {
+    network: Network,
+    address: String,
+}
+
+impl Node {
+    fn up() -> Self {
+        let network = Network::up(1);
+        let address = text(&network.status()[0]["http"]).replace("http://", "");
+        Self { network, address }
+    }
+
+    /// Runs `quipu` with JSON output. `line` is split at spaces.
+    #[track_caller]
+    fn json(&self, line: &str) -> Value {
+        let words: Vec<&str> = line.split(' ').collect();
+        self.network.quipu(&words).expect(0).json()
+    }
+
+    /// Runs `quipu` with text output.
+    #[track_caller]
+    fn text(&self, line: &str) -> String {
+        let words: Vec<&str> = line.split(' ').collect();
+        said(&mut self.network.plain(&words)).expect(0).out
+    }
+
+    #[track_caller]
+    fn request(&self, line: &str, body: &[u8], status: u16) -> Value {
+        let mut stream = TcpStream::connect(&self.address).unwrap();
+        let (host, length) = (&self.address, body.len());
+        let head = format!(
+            "{line} HTTP/1.0\r\nHost: {host}\r\nContent-Type: application/octet-stream\r\n\
+             Content-Length: {length}\r\n\r\n"
+        );
+        stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        assert_eq!(response[9..12], status.to_string(), "{line}: {response}");
+        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    }
+
+    #[track_caller]
+    fn get(&self, path: &str) -> Value {
+        self.request(&format!("GET {path}"), b"", 200)
+    }
+
+    /// Returns a function that signs operations as the member `client`.
+    fn signer(&self) -> impl Fn(Vec<Operation>) -> SignedTransaction {
+        let key = key_file::read(&self.network.path("client.key"), None).unwrap();
+        let genesis = ceremony::read_complete(&self.network.path("genesis.toml")).unwrap();
+        move |operations| {
+            let body = TransactionBody {
+                version: TRANSACTION_VERSION,
+                network: genesis.network_id(),
+                sender: key.public(),
+                nonce: random::bytes().unwrap(),
+                expires_at: clock::wall().plus(genesis.membership().parameters.max_lifetime_ms / 2),
+                operations,
+                memo: Vec::new(),
+            };
+            SignedTransaction::sign(body, &key).unwrap()
+        }
+    }
+
+    fn submit(&self, transaction: &SignedTransaction) -> Value {
+        self.request("POST /v1/transactions", transaction.bytes(), 200)
+    }
+}
+
+fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Operation {
+    Operation::Put {
+        namespace: Namespace::new("default").unwrap(),
+        key: key.into(),
+        value: value.into(),
+    }
+}
+
+fn require(key: &str, condition: Condition) -> Operation {
+    Operation::Require {
+        namespace: Namespace::new("default").unwrap(),
+        key: key.into(),
+        condition,
+    }
+}
+
+fn origin(object: &Value) -> Value {
+    json!(["time", "sender", "member", "organisation"].map(|field| object.get(field).unwrap()))
+}
+
+fn columns(line: &str) -> Vec<&str> {
+    line.trim_end().split('\t').collect()
+}
+
+/// Writes the key `parcel` between changes of the members. Returns each outcome with the origin that it must show.
+fn write_under_changing_names(node: &Node) -> Vec<(Value, Value)> {
+    let write = |(change, file, name): (&str, &str, &str)| {
+        change.split("; ").for_each(|line| drop(node.json(line)));
+        let outcome = node.json(&format!("tx put parcel {name} --key {file}"));
+        let block = node.get(&format!("/v1/blocks/{}", text(&outcome["height"])));
+        let sender = key_file::read(&node.network.path(file), None).unwrap().public();
+        (outcome, json!([block["time"], sender.to_string(), name, ORGANISATION]))
+    };
+    for file in ["a.key", "b.key", "c.key"] {
+        node.json(&format!("key generate {file}"));
+    }
+    let writes = [
+        ("member add alice a.key --role writer", "a.key", "alice"),
+        ("member rotate alice b.key", "b.key", "alice"),
+        // The same key under another name, and then the old name with another key.
+        (
+            "member revoke alice; member add bob b.key --role writer",
+            "b.key",
+            "bob",
+        ),
+        ("member add alice c.key --role writer", "c.key", "alice"),
+    ];
+    let writes = writes.map(write).into();
+    node.json("member revoke bob");
+    writes
+}
+
+#[test]
+fn names_are_those_at_the_height_of_the_block_also_after_pruning() {
+    let node = Node::up();
+    let writes = write_under_changing_names(&node);
+    let history = node.json("history parcel");
+    assert_eq!(history["entries"], node.get("/v1/history/default/parcel")["entries"]);
+    let history_text = node.text("history parcel");
+    let watched = node.network.quipu(&["watch", "--from", "0", "--once"]).expect(0).out;
+    let watched: Vec<Value> = watched.lines().map(|line| line.parse().unwrap()).collect();
+    let watched_text = node.text("watch --from 0 --once");
+    for (index, (outcome, expected)) in writes.iter().enumerate() {
+        let (id, height) = (text(&outcome["id"]), text(&outcome["height"]).parse::<usize>().unwrap());
+        let shown = node.json(&format!("tx show {id}"));
+        assert_eq!(&origin(&shown), expected);
+        assert_eq!(&origin(&history["entries"][index]), expected);
+        assert_eq!(&origin(&node.get(&format!("/v1/transactions/{id}"))), expected);
+        let block = node.get(&format!("/v1/blocks/{height}"));
+        assert_eq!(&origin(&block["transactions"][0]), expected);
+        assert_eq!(watched[height]["transaction_details"], json!([shown]));
+        let block = node.json(&format!("block show {height}"));
+        assert_eq!(block["transaction_details"], json!([shown]));
+
+        let time = write_time(TimeMs(text(&expected[0]).parse().unwrap()));
+        let (name, operation) = (text(&expected[2]), "put 'parcel' in default");
+        let sender = format!("{name} ({ORGANISATION})");
+        let line = columns(history_text.lines().nth(index).unwrap());
+        assert_eq!(line, [&format!("{height}.0"), &id, &name, &time, &sender, operation]);
+        let line = columns(watched_text.lines().nth(height).unwrap());
+        assert_eq!(line[3..], ["1 transactions", &format!("{sender}: {operation}")]);
+    }
+
+    let height = |index: usize| text(&writes[index].0["height"]);
+    prune_below(&node, height(3).parse().unwrap());
+    let pruned = node.json(&format!("tx show {} --timeout 1h", text(&writes[0].0["id"])));
+    assert_eq!(origin(&pruned), json!([null, null, null, null]));
+    assert_eq!(
+        (&pruned["status"], &pruned["operations"]),
+        (&json!("applied"), &Value::Null)
+    );
+    // The membership block that names this sender is below the pruned height.
+    let (after, kept) = (format!("{}.0", height(2)), json!([history["entries"][3]]));
+    assert_eq!(node.json(&format!("history parcel --after {after}"))["entries"], kept);
+    let page = node.get(&format!("/v1/history/default/parcel?after={after}"));
+    assert_eq!(page["entries"], kept);
+}
+
+/// Restarts the node without the blocks below `height`. Only old blocks can be pruned, so its clock jumps ten days.
+fn prune_below(node: &Node, height: Height) {
+    let network = &node.network;
+    let variables = surroundings(network.dir());
+    replace_file(&network.path("clock"), "864000");
+    let later = |words: &[&str]| said(network.command(words).envs(variables.clone())).expect(0);
+    network.down();
+    later(&["network", "up", "--detach"]);
+    later(&["tx", "put", "later", "1", "--wait", "certified"]);
+    network.down();
+    let store = Store::open(&network.path("node1/data")).unwrap();
+    assert_eq!(store.prune(height).unwrap(), height);
+    drop(store);
+    later(&["network", "up", "--detach"]);
+}
+
+#[test]
+fn operations_are_listed_and_the_failed_one_is_named() {
+    let node = Node::up();
+    let sign = node.signer();
+    let mut operations = vec![put("a", "secret"), require("a", Condition::Value("secret".into()))];
+    operations.extend((0..23).map(|number| put(format!("\x1b[2J\t{number}"), [0xff])));
+    let applied = node.submit(&sign(operations));
+    assert_eq!(applied.get("failed_operation"), Some(&Value::Null));
+    let failed = node.submit(&sign(vec![put("b", "1"), require("a", Condition::Absent)]));
+    assert_eq!(failed["failed_operation"], "1");
+
+    for (outcome, count) in [(&applied, 25), (&failed, 2)] {
+        let id = text(&outcome["id"]);
+        let shown = node.json(&format!("tx show {id}"));
+        let served = node.get(&format!("/v1/transactions/{id}"));
+        let block = node.get(&format!("/v1/blocks/{}", text(&outcome["height"])));
+        assert_eq!(shown["operations"], served["operations"]);
+        assert_eq!(shown["operations"].as_array().unwrap().len(), count);
+        for view in [&shown, &served, &block["transactions"][0]] {
+            assert_eq!(view.get("failed_operation"), outcome.get("failed_operation"));
+        }
+        let keys = block["transactions"][0]["keys"].as_array().unwrap();
+        assert_eq!(keys.len(), count.min(3));
+        assert_eq!(keys[1], json!({"kind": "require", "namespace": "default", "key": "a"}));
+    }
+
+    let entry = &node.json("history a")["entries"][0];
+    assert_eq!(entry, &node.get("/v1/history/default/a")["entries"][0]);
+    let outlines = entry["operations"].as_array().unwrap();
+    assert_eq!((outlines.len(), &entry["operation_count"]), (20, &json!("25")));
+    assert_eq!(outlines[0], json!({"kind": "put", "namespace": "default", "key": "a"}));
+    assert_eq!(outlines[1]["condition"], json!({"value": null}));
+
+    check_text(&node, &applied, &failed);
+    let unknown = node.network.quipu(&["history", "a", "--namespace", "none"]).expect(4);
+    assert!(unknown.error().1.contains("no namespace 'none'"), "{}", unknown.err);
+}
+
+fn check_text(node: &Node, applied: &Value, failed: &Value) {
+    let line = node.text("history a");
+    let listed = "put 'a' in default, require 'a' in default to have value 'secret', \
+                  put '\\u{1b}[2J\\t0' in default, and 22 more";
+    assert_eq!(columns(&line)[5..], [listed]);
+    let shown = node.text(&format!("tx show {}", text(&applied["id"])));
+    let last = "operation 24  put '\\u{1b}[2J\\t22' in default = 'hex:ff'";
+    assert_eq!(shown.lines().last(), Some(last));
+
+    let (id, height) = (text(&failed["id"]), text(&failed["height"]));
+    let shown = node.text(&format!("tx show {id}"));
+    let ending = "operation 0   put 'b' in default = '1'\noperation 1   require 'a' in default to be absent (failed)\n";
+    assert!(shown.ends_with(ending), "{shown}");
+    let sender = format!("client ({ORGANISATION})");
+    let summary = "failed at operation 1: require 'a' in default to be absent";
+    let watch = format!("watch --from {height} --limit 1");
+    assert_eq!(columns(&node.text(&watch))[4..], [format!("{sender}: {summary}")]);
+    let line = format!("\n  0\t{id}\trequirement_failed\t{sender}\t{summary}\n");
+    for command in [format!("{watch} --transactions"), format!("block show {height}")] {
+        assert!(node.text(&command).ends_with(&line), "{command}");
+    }
+}
+
+#[test]
+fn transactions_are_found_by_prefix_and_blocks_name_their_signers() {
+    let node = Node::up();
+    let sign = node.signer();
+    // Two ids with the same first four digits take a few hundred attempts.
+    let mut seen = std::collections::BTreeMap::new();
+    let mut candidates = std::iter::repeat_with(|| sign(vec![put("a", "1")]));
+    let pair = candidates.find_map(|new| Some([seen.insert(new.id().to_string()[..4].to_owned(), new.clone())?, new]));
+    let outcomes = pair.unwrap().map(|transaction| node.submit(&transaction));
+    let mut ids = outcomes.each_ref().map(|outcome| text(&outcome["id"]));
+    ids.sort();
+
+    let find = |query: &str| node.get(&format!("/v1/transactions?prefix={query}"));
+    let common = &ids[0][..4];
+    assert_eq!(find(&format!("{common}&limit=2")), json!({"ids": ids, "more": false}));
+    assert_eq!(
+        find(&format!("{common}&limit=1")),
+        json!({"ids": [ids[0]], "more": true})
+    );
+    for id in &ids {
+        for prefix in [id, &id[..33].to_uppercase()] {
+            assert_eq!(find(prefix), json!({"ids": [id], "more": false}));
+        }
+    }
+    assert_eq!(find(&"0".repeat(64)), json!({"ids": [], "more": false}));
+    for query in ["", "?prefix=abc", "?prefix=abcg", &format!("?prefix={}0", ids[0])] {
+        let problem = node.request(&format!("GET /v1/transactions{query}"), b"", 400);
+        assert!(text(&problem["detail"]).contains("'prefix'"), "{problem}");
+    }
+
+    let certificate = |height: &Value| node.get(&format!("/v1/blocks/{}", text(height)))["certified_by"].clone();
+    let (first, second) = (&outcomes[0]["height"], &outcomes[1]["height"]);
+    wait_until("the second block is certified", || !certificate(second).is_null());
+    let number = |height: &Value| text(height).parse::<u64>().unwrap();
+    let signers = json!([{"slot": "1", "node": "node1", "organisation": ORGANISATION}]);
+    for height in [&json!("0"), first, second] {
+        let covering = certificate(height);
+        assert_eq!(covering["signers"], signers);
+        assert!(number(&covering["height"]) >= number(height).max(1), "{covering}");
+        assert_eq!(certificate(&covering["height"]), covering);
+    }
+}
+
+#[test]
+fn an_expensive_history_comes_in_short_pages_without_gaps() {
+    let node = Node::up();
+    let sign = node.signer();
+    // Each history exceeds one limit of a page: 2 MiB of listed keys, or 32 MiB of blocks read.
+    let long_keys = (0..19).map(|number| put(format!("{number:01024}"), "")).collect();
+    let cases: [(&str, Vec<Operation>); 2] = [("listed", long_keys), ("read", vec![put("filler", vec![7; 250_000])])];
+    for (key, others) in &cases[..quipu_testkit::by_tier(1, 2)] {
+        let write = |number: usize| node.submit(&sign([&[put(*key, number.to_string())], &others[..]].concat()));
+        let ids: Vec<Value> = (0..160).map(|number| write(number)["id"].clone()).collect();
+        let path = format!("/v1/history/default/{key}?limit=1000");
+        let first = node.get(&path);
+        let second = node.get(&format!("{path}&after={}", text(&first["next"])));
+        assert_eq!(second["next"], Value::Null);
+        let entries = [&first, &second].map(|page| page["entries"].as_array().unwrap().clone());
+        let entries = entries.concat();
+        assert!(entries.iter().map(|entry| &entry["id"]).eq(&ids));
+        assert!(node.json(&format!("history {key} --limit 1000"))["entries"] == json!(entries));
+
+        // A limit and a height that both fall inside a later batch.
+        let limited = node.get(&format!("/v1/history/default/{key}?limit=30"));
+        let until = node.get(&format!("{path}&at={}", text(&entries[29]["version"]["height"])));
+        assert!(limited["entries"] == json!(entries[..30]) && until["entries"] == limited["entries"]);
+        assert!(limited["next"].is_string() && until["next"].is_null());
+    }
+}

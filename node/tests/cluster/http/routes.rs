@@ -168,7 +168,12 @@ fn blocks_are_listed_and_found_by_height_and_hash() {
 
     let latest = get(served.address, "/v1/blocks/latest").expect(200);
     let by_hash = get(served.address, &format!("/v1/blocks/{}", text(&latest["hash"]))).expect(200);
-    assert_eq!(by_hash, latest);
+    // A certificate may arrive between the two requests.
+    let without_certificate = |mut block: Value| block.as_object_mut().unwrap().remove("certified_by").map(|_| block);
+    assert_eq!(
+        without_certificate(by_hash).unwrap(),
+        without_certificate(latest.clone()).unwrap()
+    );
     let header = hex::decode(text(&latest["header"])).unwrap();
     assert_eq!(Hash::of(Context::Header, &[&header]).to_string(), text(&latest["hash"]));
     let block = raw(&served, &format!("/v1/blocks/{}", text(&latest["height"])));
