@@ -5,8 +5,13 @@
 //! counts once. Leaves what is changed to the verbs, and whether it may be to the ledger.
 
 mod difference;
+#[cfg(test)]
+pub(crate) mod fixture;
+mod validation;
+mod warnings;
 mod words;
 
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,16 +23,16 @@ use quipu_crypto::random;
 use quipu_ledger::block::{Block, Items};
 use quipu_ledger::codec;
 use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, SignedRequest};
-use quipu_ledger::rules;
-use quipu_node::address;
 use quipu_node::client::Client;
 use quipu_node::client_protocol::{Answer, Call, ChangeRefusal};
 use quipu_node::request_file::{Asked, RequestFile};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::difference::{difference, role};
-pub(crate) use self::words::{Told, approved, words};
+pub(crate) use self::difference::{difference, printable, role, writers_text};
+pub(crate) use self::validation::{key_holder, require_unused_key};
+use self::validation::{normalise, validate};
+pub(crate) use self::words::{Summary, Told, approved, words};
 use crate::chain_time;
 use crate::cli::{Global, Identity};
 use crate::failure::{Exit, Failure};
@@ -112,6 +117,12 @@ impl InForce {
         Self::of(found.block)
     }
 
+    /// Connects to the network that the command line names, and reads its membership.
+    pub(crate) fn fetch(global: &Global, identity: &Identity) -> Result<Self, Failure> {
+        let session = Session::open(global, identity)?;
+        session.run(Self::read(&session.client, global.timeout.unwrap_or(READ_TIMEOUT)))
+    }
+
     /// Who takes part now, and a client to them. If no node says so within `wait`: the founders, and the session's
     /// client, which knows of rotated keys.
     pub(crate) async fn or_founders(session: &Session, wait: Duration) -> Result<(Membership, Client), Failure> {
@@ -137,12 +148,24 @@ impl InForce {
 }
 
 impl Asking {
-    /// Asks for the membership that `edit` makes of the one in force.
+    /// Requests the membership that `edit` makes of the one in force. `edit` may leave the lists unsorted.
     pub(crate) fn ask(
         &self,
         global: &Global,
         output: Output,
         edit: impl FnOnce(&mut Membership, &Approvers) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        self.ask_with(global, output, async |membership, approvers, _| {
+            edit(membership, approvers).map(|()| Vec::new())
+        })
+    }
+
+    /// Like [`Self::ask`], with an `edit` that can read from the network and returns additional warnings.
+    pub(crate) fn ask_with(
+        &self,
+        global: &Global,
+        output: Output,
+        edit: impl AsyncFnOnce(&mut Membership, &Approvers, &Client) -> Result<Vec<String>, Failure>,
     ) -> Result<(), Failure> {
         let approvers = Approvers(self.approving.keys(global)?);
         let session = Session::open_or(global, &self.identity, approvers.0.first())?;
@@ -150,37 +173,34 @@ impl Asking {
         session.run(async {
             let before = settled(&session.client, wait).await?;
             let mut after = before.membership.clone();
-            edit(&mut after, &approvers)?;
-            let changes = difference(&before.membership, &after);
-            if changes.is_empty() {
+            let warnings = edit(&mut after, &approvers, &session.client).await?;
+            normalise(&mut after);
+            if after == before.membership {
                 return Err(Failure::general(
                     "unchanged",
                     "that is how it is already; nothing was asked for",
                 ));
             }
-            rules::check_membership(&after).map_err(|fault| Failure::general("invalid_change", fault))?;
-            address::check_distinct(&before.membership, &after)
-                .map_err(|shared| Failure::general("invalid_change", shared))?;
+            validate(&before.membership, &after)?;
             let chain_time = chain_time::if_ahead(&session, output).await;
             let mut signed = SignedRequest {
                 request: self.request(&before, after, chain_time)?,
                 approvals: Vec::new(),
             };
             approvers.approve(&mut signed, &before.membership)?;
+            let mut summary = Summary::of(&signed, &before.membership);
+            summary.warnings.extend(warnings);
             let Some(file) = &self.sign else {
-                let height = carry_out(&session, &before, &signed, wait).await?;
-                return told(output, &signed, &changes, height);
+                let other = approvers.remaining_session(global, &session, &signed.request.membership)?;
+                let height = carry_out(other.as_ref().unwrap_or(&session), &before, &signed, wait).await?;
+                return told(output, &signed, &summary, height);
             };
             let request = RequestFile::new(before.block, signed);
             let request =
                 request.ok_or_else(|| Failure::general("protocol", "the node sent another membership block"))?;
             request.create(file, &words(&request))?;
-            let text = format!(
-                "{}\nwritten to {}; nothing was sent",
-                changes.join("\n"),
-                file.display()
-            );
-            output.data(&json!({"file": file, "changes": changes}), text)
+            let text = format!("written to {}; nothing was sent", file.display());
+            summary.print(output, json!({"file": file}), &text)
         })
     }
 
@@ -201,14 +221,22 @@ impl Asking {
     }
 }
 
-/// Says what was changed.
-pub(crate) fn told(output: Output, signed: &SignedRequest, changes: &[String], height: Height) -> Result<(), Failure> {
+/// Prints a completed change, with the `height` that [`carry_out`] returned.
+pub(crate) fn told(
+    output: Output,
+    signed: &SignedRequest,
+    summary: &Summary,
+    height: Option<Height>,
+) -> Result<(), Failure> {
     let json = json!({
         "request": signed.request.hash().to_string(),
-        "changes": changes,
-        "height": height.to_string(),
+        "height": height.map(|height| height.to_string()),
     });
-    output.data(&json, format!("{}\nholds from block {height} on", changes.join("\n")))
+    let text = match height {
+        Some(height) => format!("holds from block {height} on"),
+        None => "accepted; the nodes now refuse the key that sent the change, so its block is not known".to_owned(),
+    };
+    summary.print(output, json, &text)
 }
 
 /// Secret keys of administrators; one at least.
@@ -220,6 +248,18 @@ impl Approvers {
         let key = self.0.first()?.public();
         let own = membership.organisations.iter().find(|listed| listed.key == key);
         own.map(|listed| listed.name.clone())
+    }
+
+    /// If the change removes the key of `session`, returns a session of an approver that can still read the outcome.
+    fn remaining_session(
+        &self,
+        global: &Global,
+        session: &Session,
+        after: &Membership,
+    ) -> Result<Option<Session>, Failure> {
+        let remains = |key: &SecretKey| key_holder(after, &key.public()).is_some();
+        let other = self.0.iter().find(|key| !remains(&session.key) && remains(key));
+        other.map(|key| Session::of(global, key.clone())).transpose()
     }
 
     /// Adds their approvals, in the place of older ones.
@@ -261,23 +301,39 @@ async fn settled(client: &Client, wait: Duration) -> Result<InForce, Failure> {
 }
 
 /// Sends a request to the nodes that take part now, and again where the leader was lost, until its fate is known.
-/// Answers with the block from which on it holds.
+/// Returns the block from which it holds, or `None` if the change removed the session's key before that could be read.
 pub(crate) async fn carry_out(
     session: &Session,
     before: &InForce,
     signed: &SignedRequest,
     wait: Duration,
-) -> Result<Height, Failure> {
+) -> Result<Option<Height>, Failure> {
     let client = session.towards(&before.membership)?;
     let until = Instant::now().checked_add(wait).unwrap_or_else(Instant::now);
     let read = async |wait| {
         let now = InForce::read(&client, wait).await?;
         Ok((now.block.header().height, now.request()))
     };
-    let send = async |wait| send(&client, signed, wait).await;
+    let accepted = Cell::new(false);
+    let send = async |wait| {
+        let refusal = send(&client, signed, wait).await?;
+        accepted.set(accepted.get() || refusal.is_none());
+        Ok(refusal)
+    };
     let done = follow(before.block.header().height, signed.request.hash(), until, read, send).await;
     client.close().await;
-    done
+    let removes_own_key = key_holder(&signed.request.membership, &session.key.public()).is_none();
+    let lacks_approvals =
+        u32::try_from(signed.approvals.len()).is_ok_and(|have| have < before.membership.parameters.approvals);
+    match done {
+        Ok(height) => Ok(Some(height)),
+        Err(failure) if failure.code == "stranger" && accepted.get() && removes_own_key => Ok(None),
+        Err(failure) if failure.code == "invalid_change" && lacks_approvals => Err(failure.hint(
+            "repeat --administrator, or write the request to a file with --sign FILE and have other administrators \
+             approve it with `quipu request sign`",
+        )),
+        Err(failure) => Err(failure),
+    }
 }
 
 /// Sends the request `hash`, which builds on the membership block at `before`, until its outcome is known. `read`

@@ -17,8 +17,8 @@ use crate::failure::Failure;
 use crate::output::{Format, Output};
 use crate::value::{Contacts, read_contacts, read_duration};
 use crate::{
-    backup, bench, block, doctor, documents, evidence, export, genesis, get, history, import, key, member, network,
-    node, proof, receipt, request, scan, top, tx, verify, watch,
+    backup, bench, block, doctor, documents, evidence, export, genesis, get, history, import, key, member, namespace,
+    network, node, organisation, parameter, proof, receipt, request, scan, top, tx, verify, watch,
 };
 
 const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 usage, 3 verification failed, 4 not found, \
@@ -105,9 +105,18 @@ pub(crate) enum Command {
     /// Manage nodes: list, add, promote, remove, rotate keys, transfer leadership.
     #[command(subcommand)]
     Node(node::Node),
-    /// Manage members, the accounts that may send transactions: list, add, revoke, rotate keys.
+    /// Manage members, the accounts that may send transactions: list, add, set roles, revoke, rotate keys.
     #[command(subcommand)]
     Member(member::Member),
+    /// Manage organisations: list, add, remove, replace an administrator's key.
+    #[command(subcommand)]
+    Organisation(organisation::Organisation),
+    /// Manage namespaces and who may write to them: list, add, set writers, remove.
+    #[command(subcommand)]
+    Namespace(namespace::Namespace),
+    /// Show and set the network's parameters, such as the number of approvals that a change needs.
+    #[command(subcommand)]
+    Parameter(parameter::Parameter),
     /// Show, sign and send membership change requests that need several administrators' signatures.
     #[command(subcommand)]
     Request(request::Request),
@@ -167,6 +176,9 @@ impl Command {
             Self::Network(verb) => verb.run(global, *output),
             Self::Node(verb) => verb.run(global, *output),
             Self::Member(verb) => verb.run(global, *output),
+            Self::Organisation(verb) => verb.run(global, *output),
+            Self::Namespace(verb) => verb.run(global, *output),
+            Self::Parameter(verb) => verb.run(global, *output),
             Self::Request(verb) => verb.run(global, *output),
             Self::Key(verb) => verb.run(*output),
             Self::Genesis(verb) => verb.run(*output),

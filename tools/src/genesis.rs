@@ -22,7 +22,7 @@ use crate::passphrase;
 /// Build a signed genesis from the organisations' public files (the genesis ceremony).
 #[derive(Debug, Subcommand)]
 pub(crate) enum Genesis {
-    /// Write an organisation's public file for the genesis: its administrator, members and nodes.
+    /// Write an organisation's public file, for the genesis or `organisation add`: administrator, members and nodes.
     Organisation(organisation::Organisation),
     /// Assemble the files of all organisations into a genesis, which each organisation then signs.
     New(assemble::New),

@@ -141,7 +141,8 @@ fn take_out(membership: &mut Membership, name: &str) -> Result<Listed, Failure> 
     Ok(gone)
 }
 
-fn put_in(membership: &mut Membership, file: &NodeFile, organisation: String) {
+/// Adds the node as a learner in the next free slot.
+pub(crate) fn put_in(membership: &mut Membership, file: &NodeFile, organisation: String) {
     let slot = membership.next_slot;
     membership.next_slot = slot.next();
     membership.nodes.push(Listed {
@@ -173,9 +174,7 @@ impl Add {
 
 impl List {
     fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
-        let session = Session::open(global, &self.identity)?;
-        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-        let InForce { block, membership } = session.run(InForce::read(&session.client, wait))?;
+        let InForce { block, membership } = InForce::fetch(global, &self.identity)?;
         let nodes: Vec<Value> = membership.nodes.iter().map(node_json).collect();
         let leaving: Vec<Value> = membership.outgoing.iter().map(node_json).collect();
         let height = block.header().height;

@@ -11,7 +11,7 @@ use quipu_ledger::recovery::SignedRecovery;
 use quipu_node::request_file::RequestFile;
 use serde_json::json;
 
-use crate::change::{self, Approvers, Approving, InForce, Told};
+use crate::change::{self, Approvers, Approving, InForce, Summary, Told, printable};
 use crate::cli::{Global, Identity};
 use crate::failure::Failure;
 use crate::output::Output;
@@ -31,8 +31,7 @@ pub(crate) enum Request {
 
 #[derive(Args, Debug)]
 pub(crate) struct Show {
-    /// The request file, as written by `quipu node` or `quipu member` with --sign, or by `quipu-node recover` with
-    /// --request.
+    /// The request file, as written by any command with --sign, or by `quipu-node recover` with --request.
     file: PathBuf,
 }
 
@@ -89,40 +88,38 @@ impl Send {
             )));
         }
         let request = RequestFile::<SignedRequest>::read(&self.file)?;
-        let changes = request.signed.changes(request.membership());
+        let summary = Summary::of(&request.signed, request.membership());
         let before = InForce::of(request.before().clone())?;
         let session = Session::open(global, &self.identity)?;
         let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
         let height = session.run(change::carry_out(&session, &before, &request.signed, wait))?;
-        change::told(output, &request.signed, &changes, height)
+        change::told(output, &request.signed, &summary, height)
     }
 }
 
 fn tell<T: Told>(file: &Path, output: Output) -> Result<(), Failure> {
     let request = RequestFile::<T>::read(file)?;
     let (before, signed) = (request.before(), &request.signed);
-    let (changes, approved) = (signed.changes(request.membership()), change::approved(signed));
+    let approved = change::approved(signed);
     let need = request.membership().parameters.approvals;
     let json = json!({
         "request": signed.hash().to_string(),
         "network": before.header().network.to_string(),
-        "changes": changes,
         "expires_at": time_text(signed.expires_at()),
         "approvals": approved,
         "approvals_needed": need.to_string(),
     });
     let text = format!(
-        "{}\nnetwork      {}\nchanges      block {}\nexpires      {}\napproved by  {} ({} of {need} that are needed)",
-        changes.join("\n"),
+        "network      {}\nchanges      block {}\nexpires      {}\napproved by  {} ({} of {need} that are needed)",
         before.header().network,
         before.header().height,
         time_text(signed.expires_at()),
         if approved.is_empty() {
             "nobody".to_owned()
         } else {
-            approved.join(", ")
+            printable(&approved.join(", "))
         },
         approved.len(),
     );
-    output.data(&json, text)
+    Summary::of(signed, request.membership()).print(output, json, &text)
 }

@@ -1,12 +1,13 @@
 //! Keeps what a change of membership changes, in words: what an administrator reads before signing.
 //!
-//! Invariants: two memberships without a line between them are equal, but for the number of the next slot; whoever
-//! comes is named with its key, for a name proves nothing; no name moves the cursor or begins a line.
+//! Invariants: two memberships without a line between them are equal, and a changed value is shown with the old
+//! one; whoever comes is named with its key, for a name proves nothing; no name moves the cursor or begins a line.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation};
+use quipu_genesis::text::{write_grant, write_lifetime};
+use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation, Parameters};
 
 /// One line for each thing that differs.
 pub(crate) fn difference(before: &Membership, after: &Membership) -> Vec<String> {
@@ -27,8 +28,8 @@ pub(crate) fn difference(before: &Membership, after: &Membership) -> Vec<String>
         |one| format!("{} with the administrator's key {}", one.name, one.key),
         |old, new| {
             vec![format!(
-                "the administrator's key of organisation {} becomes {}",
-                old.name, new.key
+                "the administrator's key of organisation {} becomes {}, was {}",
+                old.name, new.key, old.key
             )]
         },
     );
@@ -38,33 +39,47 @@ pub(crate) fn difference(before: &Membership, after: &Membership) -> Vec<String>
         (&before.members, &after.members),
         |member: &Member| member.name.clone(),
         describe_member,
-        |_, new| vec![format!("member {} becomes {}", new.name, describe_member(new))],
+        changed_member,
     );
     compare(
         &mut lines,
         "namespace",
         (&before.namespaces, &after.namespaces),
         |rights: &NamespaceRights| rights.name.clone(),
-        |rights| format!("{} for {}", rights.name, writers(&rights.writers)),
-        |_, new| vec![format!("namespace {} is for {}", new.name, writers(&new.writers))],
+        |rights| format!("{} for {}", rights.name, writers_text(&rights.writers)),
+        |old, new| {
+            let (name, old, new) = (&new.name, writers_text(&old.writers), writers_text(&new.writers));
+            vec![format!("the writers of namespace {name} become {new}; were {old}")]
+        },
     );
-    let (old, new) = (before.parameters, after.parameters);
-    let parameters = [
-        (
-            "max_lifetime_ms",
-            old.max_lifetime_ms.to_string(),
-            new.max_lifetime_ms.to_string(),
-        ),
-        (
-            "certificates",
-            old.certificates.to_string(),
-            new.certificates.to_string(),
-        ),
-        ("approvals", old.approvals.to_string(), new.approvals.to_string()),
-    ];
-    let differing = parameters.into_iter().filter(|(_, old, new)| old != new);
-    lines.extend(differing.map(|(name, old, new)| format!("parameter {name} becomes {new}, was {old}")));
+    lines.extend(changed_parameters(before.parameters, after.parameters));
+    // Slots are never reused, so a request that skips them all would keep new nodes out for good.
+    if after.next_slot != before.next_slot.max(Membership::slot_after(&after.nodes)) {
+        lines.push(format!(
+            "the slot of the next new node becomes {}, was {}",
+            after.next_slot, before.next_slot
+        ));
+    }
     lines.iter().map(|line| printable(line)).collect()
+}
+
+fn changed_parameters(old: Parameters, new: Parameters) -> impl Iterator<Item = String> {
+    // Destructured, so that a new parameter cannot be left out.
+    let values = |Parameters {
+                      max_lifetime_ms,
+                      certificates,
+                      approvals,
+                      state_proofs,
+                  }| {
+        [
+            ("max_lifetime", write_lifetime(max_lifetime_ms)),
+            ("certificates", certificates.to_string()),
+            ("approvals", approvals.to_string()),
+            ("state_proofs", state_proofs.to_string()),
+        ]
+    };
+    let pairs = values(old).into_iter().zip(values(new)).filter(|(old, new)| old != new);
+    pairs.map(|((name, old), (_, new))| format!("parameter {name} becomes {new}, was {old}"))
 }
 
 /// A line as it is safe to show: names come from whoever asks.
@@ -121,17 +136,22 @@ fn changed_node(old: &Node, new: &Node) -> Vec<String> {
         lines.push(format!("node {name} becomes a {}", role(new.role)));
     }
     if old.key != new.key {
-        lines.push(format!("the key of node {name} becomes {}", new.key));
+        lines.push(format!("the key of node {name} becomes {}, was {}", new.key, old.key));
     }
     if old.address != new.address {
-        lines.push(format!("the address of node {name} becomes {}", new.address));
+        lines.push(format!(
+            "the address of node {name} becomes {}, was {}",
+            new.address, old.address
+        ));
     }
     let rest = |node: &Node| (node.name.clone(), node.organisation.clone(), node.incarnation);
     if rest(old) != rest(new) {
         lines.push(format!(
-            "node {name} becomes {}, incarnation {}",
+            "node {name} becomes {}, incarnation {}; was {}, incarnation {}",
             describe_node(new),
-            new.incarnation
+            new.incarnation,
+            describe_node(old),
+            old.incarnation
         ));
     }
     lines
@@ -146,65 +166,113 @@ pub(crate) const fn role(role: NodeRole) -> &'static str {
 }
 
 fn describe_member(member: &Member) -> String {
-    let roles = if member.roles.is_empty() {
-        "none".to_owned()
-    } else {
-        member.roles.join(",")
-    };
-    format!(
-        "{} of {}, roles {roles}, key {}",
-        member.name, member.organisation, member.key
-    )
+    let Member {
+        name,
+        organisation,
+        key,
+        ..
+    } = member;
+    format!("{name} of {organisation}, roles {}, key {key}", roles_text(member))
 }
 
-fn writers(grants: &[Grant]) -> String {
-    let words = grants.iter().map(|grant| match grant {
-        Grant::Everyone => "everyone".to_owned(),
-        Grant::Role(role) => format!("role {role}"),
-        Grant::Organisation(name) => format!("organisation {name}"),
-        Grant::Member(name) => format!("member {name}"),
-    });
-    let words: Vec<String> = words.collect();
-    if words.is_empty() {
-        "nobody".to_owned()
+fn changed_member(old: &Member, new: &Member) -> Vec<String> {
+    let name = &old.name;
+    vec![if (old.key, &old.organisation) == (new.key, &new.organisation) {
+        format!(
+            "the roles of member {name} become {}; were {}",
+            roles_text(new),
+            roles_text(old)
+        )
     } else {
-        words.join(", ")
+        format!(
+            "member {name} becomes {}; was {}",
+            describe_member(new),
+            describe_member(old)
+        )
+    }]
+}
+
+fn roles_text(member: &Member) -> String {
+    if member.roles.is_empty() {
+        return "none".to_owned();
     }
+    member.roles.join(",")
+}
+
+/// Grants in the form that `--writers` accepts.
+pub(crate) fn writers_text(grants: &[Grant]) -> String {
+    if grants.is_empty() {
+        return "nobody".to_owned();
+    }
+    Vec::from_iter(grants.iter().map(write_grant)).join(", ")
 }
 
 #[cfg(test)]
 mod tests {
-    use quipu_crypto::id::{Incarnation, TimeMs};
-    use quipu_crypto::key::SecretKey;
-    use quipu_genesis::{NodeFile, ceremony, development};
+    use quipu_crypto::id::Slot;
 
+    use super::super::fixture::{key, membership};
     use super::*;
+
+    /// The lines for an edit of the fixture, with each key replaced by its number.
+    fn lines(edit: impl FnOnce(&mut Membership)) -> String {
+        let mut after = membership();
+        edit(&mut after);
+        let text = difference(&membership(), &after).join("\n");
+        (1..=9).fold(text, |text, number| {
+            text.replace(&key(number).to_string(), &format!("K{number}"))
+        })
+    }
 
     /// Whoever asks chooses the names: they must neither hide a line nor stand for a key.
     #[test]
     fn who_comes_is_named_by_its_key_and_on_one_line() {
-        let key = |number: u8| SecretKey::from_seed([number; 32]);
-        let node = NodeFile {
-            name: "node1".to_owned(),
-            key: key(1).public(),
-            incarnation: Incarnation([1; 16]),
-            address: "127.0.0.1:7001".to_owned(),
-        };
-        let document = development::genesis("test", TimeMs(1), &[node], &key(2), key(3).public()).unwrap();
-        let genesis = ceremony::require_complete(&document).unwrap();
-        let (before, mut after) = (genesis.membership(), genesis.membership().clone());
-        let mut comes = after.nodes[0].clone();
-        comes.slot = after.next_slot;
-        comes.name = "bank\u{1b}[2K\nadds nobody\u{202e}".to_owned();
-        comes.key = key(9).public();
-        after.nodes.push(comes);
-        let lines = difference(before, &after);
-        assert_eq!(lines.len(), 1);
-        assert!(lines[0].contains(&key(9).public().to_string()), "{}", lines[0]);
-        assert!(
-            lines[0].contains("bank\\u{1b}[2K\\nadds nobody\\u{202e}"),
-            "{}",
-            lines[0]
+        let text = lines(|after| {
+            let mut comes = after.nodes[0].clone();
+            comes.slot = after.next_slot;
+            comes.name = "bank\u{1b}[2K\nadds nobody\u{202e}".to_owned();
+            comes.key = key(9);
+            after.next_slot = comes.slot.next();
+            after.nodes.push(comes);
+        });
+        assert_eq!(text.lines().count(), 1);
+        assert!(text.ends_with("key K9"), "{text}");
+        assert!(text.contains("bank\\u{1b}[2K\\nadds nobody\\u{202e}"), "{text}");
+    }
+
+    #[test]
+    fn every_changed_value_is_shown_with_the_old_one() {
+        let text = lines(|after| {
+            after.nodes[0].key = key(7);
+            after.nodes[0].address = "127.0.0.1:7002".to_owned();
+            after.organisations[0].key = key(8);
+            after.members[0].key = key(9);
+            after.namespaces[0].writers.clear();
+            after.parameters = Parameters {
+                max_lifetime_ms: 30_000,
+                certificates: false,
+                approvals: 2,
+                state_proofs: false,
+            };
+            after.next_slot = Slot(u32::MAX);
+        });
+        let expected = [
+            "the key of node node1 becomes K7, was K1",
+            "the address of node node1 becomes 127.0.0.1:7002, was 127.0.0.1:7001",
+            "the administrator's key of organisation development becomes K8, was K2",
+            "member client becomes client of development, roles writer, key K9; \
+             was client of development, roles writer, key K3",
+            "the writers of namespace default become nobody; were role:writer",
+            "parameter max_lifetime becomes 30s, was 10min",
+            "parameter certificates becomes false, was true",
+            "parameter approvals becomes 2, was 1",
+            "parameter state_proofs becomes false, was true",
+            "the slot of the next new node becomes 4294967295, was 2",
+        ];
+        assert_eq!(Vec::from_iter(text.lines()), expected);
+        assert_eq!(
+            lines(|after| after.members[0].roles.clear()),
+            "the roles of member client become none; were writer"
         );
     }
 }

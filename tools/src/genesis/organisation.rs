@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::passphrase::public_key;
 
-/// Write an organisation's public file for the genesis: its administrator, members and nodes.
+/// Write an organisation's public file, for the genesis or `organisation add`: its administrator, members and nodes.
 #[derive(Args, Debug)]
 pub(crate) struct Organisation {
     /// The organisation's name, unique in the network.
@@ -62,7 +62,8 @@ impl Organisation {
             "nodes": file.nodes.len().to_string(),
         });
         let text = format!(
-            "{}: organisation {} with {} members and {} nodes; hand it over to whoever assembles the genesis",
+            "{}: organisation {} with {} members and {} nodes; hand it over to whoever assembles the genesis, or to \
+             an administrator for `quipu organisation add`",
             self.out.display(),
             file.name,
             file.members.len(),
