@@ -7,7 +7,7 @@ mod deliver;
 mod import;
 mod order;
 mod put;
-mod records;
+pub(crate) mod records;
 mod saved;
 pub(crate) mod settle;
 mod show;

@@ -1,19 +1,22 @@
-//! Keeps `tx import`: one signed transaction for each record of a file, in the order of the file for each key.
+//! `tx import`: one signed transaction for each record of a file. Records with the same key are sent in file order.
 //!
-//! Invariants: the whole file is checked before anything is sent; a file of `--save` holds a transaction for each
-//! record from the first on, so an import that broke off goes on with `--resume` and sends nothing that was not kept.
+//! The whole input is checked before anything is sent. The `--save` file holds a transaction for each record from the
+//! first on, so `--resume` continues an interrupted import without signing a record twice.
+
+pub(super) mod entries;
+pub(super) mod survey;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quipu_ledger::codec;
-use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
-use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::operation::Namespace;
 use quipu_ledger::transaction::SignedTransaction;
 
+use self::entries::Entries;
+use self::survey::Survey;
 use super::deliver::{Content, Delivery, Parcel};
-use super::records::{Fields, Format, Record, Records, wrong};
+use super::records::{Input, ReadOptions};
 use super::saved::{Reader, Writer};
 use super::sign::Signer;
 use super::submit::executed_before;
@@ -25,13 +28,10 @@ use crate::progress::Progress;
 use crate::session::{BULK_TIMEOUT, Session};
 use crate::value::{read_duration, read_namespace};
 
-/// Bytes of a signed transaction beside its body.
-const SIGNATURE: usize = 64;
-
-/// Create and send one signed transaction for each record of an NDJSON or CSV file.
+/// Create and send one signed transaction for each record of a CSV, NDJSON or JSON file.
 #[derive(Args, Debug)]
 pub(crate) struct Import {
-    /// The NDJSON or CSV file to import.
+    /// The file to import, which may be gzipped, or - for standard input.
     file: PathBuf,
     /// The field to use as the key.
     #[arg(long = "key", value_name = "FIELD")]
@@ -39,9 +39,11 @@ pub(crate) struct Import {
     /// The field to use as the value (default: the whole record).
     #[arg(long = "value", value_name = "FIELD")]
     value: Option<String>,
-    /// The file's format (default: CSV if its name ends in .csv, otherwise NDJSON).
-    #[arg(long, value_enum)]
-    format: Option<Format>,
+    /// Check the file and show how it would be read, but send nothing. Needs no network and no member's key.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    read: ReadOptions,
     /// The namespace to write to.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
@@ -63,6 +65,10 @@ pub(crate) struct Import {
 
 impl Import {
     pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        if self.dry_run {
+            let survey = self.survey(&Input::open(&self.file)?, output)?;
+            return output.data(&survey.json(), survey.text());
+        }
         let session = Session::open(
             global,
             &Identity {
@@ -71,9 +77,10 @@ impl Import {
         )?;
         self.wait.check(&session)?;
         let mut signer = Signer::new(&session, self.expires_in);
-        let count = self.check(&signer, output)?;
+        let input = Input::open(&self.file)?;
+        let survey = self.survey(&input, output)?;
         let (save, kept) = self.keep(&session)?;
-        let source = self.source(&session, kept)?;
+        let source = self.source(&input, &session, kept)?;
         let (summary, result, waited) = session.run(async {
             let before = if kept > 0 {
                 Some(executed_before(&session, global.timeout).await?)
@@ -87,13 +94,13 @@ impl Import {
                 signer,
                 save,
                 before,
-                progress: Progress::new(output, "importing", count),
+                progress: Progress::new(output, "importing", survey.records),
             };
             let (summary, result) = delivery.run(source).await;
             Ok((summary, result, self.wait.all(&session, global).await?))
         })?;
         output.done(
-            &waited.add_to(summary.json()),
+            &survey.add_to(waited.add_to(summary.json())),
             waited.text(summary.text()),
             summary.text(),
         )?;
@@ -102,40 +109,17 @@ impl Import {
         waited.verdict()
     }
 
-    fn records(&self) -> Result<Records, Failure> {
-        let format = self.format.unwrap_or_else(|| Format::of(&self.file));
-        let fields = Fields {
-            key: self.field.clone(),
-            value: self.value.clone(),
-        };
-        Records::open(&self.file, format, &fields)
+    fn entries(&self, input: &Input) -> Result<Entries, Failure> {
+        Entries::open(input, &self.read, &self.field, self.value.as_deref())
     }
 
-    fn operations(&self, record: Record) -> Vec<Operation> {
-        operations(&self.namespace, record)
-    }
-
-    /// Reads the whole file and looks at every record; answers how many there are.
-    fn check(&self, signer: &Signer, output: Output) -> Result<u64, Failure> {
-        let shown = Progress::spinner(output, "checking");
-        let mut count = 0_u64;
-        for record in self.records()? {
-            let record = record?;
-            let line = record.line;
-            let body = signer.body(self.operations(record), Vec::new())?;
-            let length = codec::encode(&body).len().saturating_add(SIGNATURE);
-            if length > MAX_TRANSACTION_BYTES {
-                let text =
-                    format!("makes a transaction of {length} bytes; at most {MAX_TRANSACTION_BYTES} are allowed");
-                return Err(wrong(&self.file, line, &text));
-            }
-            count = count.saturating_add(1);
-        }
-        drop(shown);
-        if count == 0 {
-            return Err(Failure::usage(format!("{}: holds no records", self.file.display())));
-        }
-        Ok(count)
+    /// Checks the whole input, and prints the notes and warnings about it.
+    fn survey(&self, input: &Input, output: Output) -> Result<Survey, Failure> {
+        let spinner = Progress::spinner(output, "checking");
+        let survey = Survey::run(input, self.entries(input)?, &self.namespace)?;
+        drop(spinner);
+        survey.findings.show(output);
+        Ok(survey)
     }
 
     /// The file to save to, and how many transactions it has already.
@@ -154,20 +138,21 @@ impl Import {
     /// What was signed before, then the records that were not.
     fn source(
         &self,
+        input: &Input,
         session: &Session,
         kept: u64,
     ) -> Result<Box<dyn Iterator<Item = Result<Parcel, Failure>> + Send>, Failure> {
-        let (file, namespace) = (self.file.clone(), self.namespace.clone());
+        let (file, namespace) = (input.name().to_owned(), self.namespace.clone());
         let mut saved = match &self.save {
             Some(path) if kept > 0 => Some(Reader::open(path, session.genesis.network_id())?),
             _ => None,
         };
         let mut left = kept;
-        let parcels = self.records()?.map(move |record| {
+        let parcels = self.entries(input)?.map(move |record| {
             let record = record?;
             let line = record.line;
             let label = format!("line {line}");
-            let wish = operations(&namespace, record);
+            let wish = record.into_operations(&namespace);
             let Some(reader) = saved.as_mut().filter(|_| left > 0) else {
                 return Ok(Parcel {
                     label,
@@ -217,12 +202,4 @@ impl Import {
             }
         }
     }
-}
-
-fn operations(namespace: &Namespace, record: Record) -> Vec<Operation> {
-    vec![Operation::Put {
-        namespace: namespace.clone(),
-        key: record.key,
-        value: record.value,
-    }]
 }

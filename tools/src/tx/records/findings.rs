@@ -1,0 +1,161 @@
+//! What the reader tells the user: problems that refuse the input, and notes and warnings that do not.
+
+use std::fmt::Display;
+use std::io;
+
+use quipu_ledger::shown;
+
+use crate::output::Output;
+
+/// Longest piece of the user's text that a message repeats, in characters.
+const QUOTED_CHARS: usize = 60;
+
+/// Why an input is refused. `Input::refuse` adds the file's name.
+#[derive(Debug)]
+pub(crate) enum Problem {
+    /// The operating system could not read it.
+    Io(io::Error),
+    /// Its content is wrong or ambiguous.
+    Content {
+        line: Option<u64>,
+        /// The rest of a sentence that begins with the line, or with the file's name.
+        text: String,
+        advice: String,
+    },
+}
+
+impl Problem {
+    /// A problem of one line. `text` continues the sentence "line N ...".
+    pub(crate) fn at(line: u64, text: impl Display) -> Self {
+        Self::whole(text).in_line(line)
+    }
+
+    /// A problem of the whole input.
+    pub(crate) fn whole(text: impl Display) -> Self {
+        Self::Content {
+            line: None,
+            text: text.to_string(),
+            advice: "correct the file".to_owned(),
+        }
+    }
+
+    /// Replaces the advice to correct the file.
+    pub(crate) fn advise(mut self, what: impl Display) -> Self {
+        if let Self::Content { advice, .. } = &mut self {
+            *advice = what.to_string();
+        }
+        self
+    }
+
+    pub(super) const fn in_line(mut self, number: u64) -> Self {
+        if let Self::Content { line, .. } = &mut self {
+            *line = Some(number);
+        }
+        self
+    }
+}
+
+/// A `Problem` passes through `Read` implementations inside an `io::Error`.
+impl From<Problem> for io::Error {
+    fn from(problem: Problem) -> Self {
+        Self::other(problem)
+    }
+}
+
+impl From<io::Error> for Problem {
+    fn from(error: io::Error) -> Self {
+        error.downcast().unwrap_or_else(Self::Io)
+    }
+}
+
+impl Display for Problem {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Io(error) => error.fmt(formatter),
+            Self::Content { line: None, text, .. } => formatter.write_str(text),
+            Self::Content {
+                line: Some(line), text, ..
+            } => write!(formatter, "line {line} {text}"),
+        }
+    }
+}
+
+impl std::error::Error for Problem {}
+
+/// The user's text for a message: in quotes, shortened, and with control characters escaped.
+pub(crate) fn quoted(text: &str) -> String {
+    let start: String = text.chars().take(QUOTED_CHARS).collect();
+    let more = if start.len() < text.len() { "..." } else { "" };
+    format!("'{}{more}'", shown::in_line(start.as_bytes()))
+}
+
+/// A list of names for a message.
+pub(super) fn listed<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let mut shown: Vec<String> = names.take(21).map(quoted).collect();
+    if let Some(last) = shown.get_mut(20) {
+        "...".clone_into(last);
+    }
+    shown.join(", ")
+}
+
+/// Notes (how the input was read) and warnings (what may not be meant). Equal warnings of many lines are counted.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Findings {
+    notes: Vec<String>,
+    warnings: Vec<String>,
+    repeated: Vec<Repeated>,
+}
+
+#[derive(Clone, Debug)]
+struct Repeated {
+    text: &'static str,
+    first_line: u64,
+    more: u64,
+}
+
+impl Findings {
+    pub(crate) fn note(&mut self, text: impl Display) {
+        self.notes.push(text.to_string());
+    }
+
+    pub(crate) fn warn(&mut self, text: impl Display) {
+        self.warnings.push(text.to_string());
+    }
+
+    /// Warns about a line. `text` continues the sentence "line N ...".
+    pub(crate) fn warn_at(&mut self, line: u64, text: &'static str) {
+        match self.repeated.iter_mut().find(|known| known.text == text) {
+            Some(known) => known.more = known.more.saturating_add(1),
+            None => self.repeated.push(Repeated {
+                text,
+                first_line: line,
+                more: 0,
+            }),
+        }
+    }
+
+    pub(crate) fn notes(&self) -> &[String] {
+        &self.notes
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let repeated = self
+            .repeated
+            .iter()
+            .map(|Repeated { text, first_line, more }| match more {
+                0 => format!("line {first_line} {text}"),
+                more => format!("line {first_line} (and {more} more) {text}"),
+            });
+        self.warnings.iter().cloned().chain(repeated).collect()
+    }
+
+    /// Writes everything to standard error, unless the output is JSON.
+    pub(crate) fn show(&self, output: Output) {
+        for note in &self.notes {
+            output.note(format_args!("note: {note}"));
+        }
+        for warning in self.warnings() {
+            output.note(format_args!("warning: {warning}"));
+        }
+    }
+}

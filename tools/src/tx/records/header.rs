@@ -1,0 +1,218 @@
+//! Detection of a CSV file's delimiter and header row.
+//!
+//! The user names the key column, which is better evidence than statistics: the header is the first row in which one
+//! of the usual delimiters gives a cell with that name. If a second reading is plausible too, the file is refused.
+
+use super::cells::{CellReader, Cells, Dialect, Padding, RowError};
+use super::findings::listed;
+use super::lines::Lines;
+use super::options::parse_delimiter;
+use super::row::same_name;
+use super::{Findings, Problem, ReadOptions, SAMPLE_BYTES, SAMPLE_ROWS, quoted};
+
+const DELIMITERS: [u8; 4] = *b",;\t|";
+
+/// Opens the input at its start.
+pub(super) type Open<'a> = &'a dyn Fn() -> Result<Lines, Problem>;
+
+pub(super) struct Header {
+    pub(super) dialect: Dialect,
+    pub(super) row: Cells,
+}
+
+/// The first rows, read with one delimiter.
+struct Sample {
+    dialect: Dialect,
+    rows: Vec<Cells>,
+    /// The first row that could not be read, and its line.
+    error: Option<(u64, Problem)>,
+}
+
+/// Finds the header. Returns `None` if the input has only blank lines.
+pub(super) fn find(
+    open: Open<'_>,
+    options: &ReadOptions,
+    key: &str,
+    findings: &mut Findings,
+) -> Result<Option<Header>, Problem> {
+    let declared = declared_delimiter(open()?)?;
+    let start = options.header_line.unwrap_or(if declared.is_some() { 2 } else { 1 });
+    let delimiters = options
+        .delimiter
+        .or(declared)
+        .map_or(DELIMITERS.into(), |one| vec![one]);
+    let mut samples = Vec::new();
+    for delimiter in delimiters {
+        samples.push(Sample::read(open()?.starting_at(start), delimiter, options));
+    }
+    let mut candidates: Vec<(&Sample, &Cells)> = samples
+        .iter()
+        .flat_map(|sample| sample.rows.iter().map(move |row| (sample, row)))
+        .filter(|(_, row)| options.header_line.is_none_or(|line| row.line == line))
+        .filter(|(_, row)| row.cells.iter().any(|cell| same_name(cell, key)))
+        .collect();
+    candidates.sort_by_key(|(_, row)| row.line);
+    let Some((&(sample, row), others)) = candidates.split_first() else {
+        return explain_absence(samples, key).map_or(Ok(None), Err);
+    };
+    check_rivals(sample, row, others, key)?;
+    sample.check_rows_above(row, key, findings)?;
+    if let Some(other) = samples.iter().find(|other| other.also_splits(sample, row)) {
+        let (used, other) = (name(sample.dialect.delimiter), name(other.dialect.delimiter));
+        findings.warn(format!(
+            "{used} is taken as the delimiter, but {other} also splits the rows evenly; --delimiter chooses"
+        ));
+    }
+    let padding = if options.keep_whitespace {
+        Padding::None
+    } else {
+        row.padding
+    };
+    Ok(Some(Header {
+        dialect: Dialect {
+            padding,
+            ..sample.dialect
+        },
+        row: row.clone(),
+    }))
+}
+
+fn name(delimiter: u8) -> String {
+    quoted(&char::from(delimiter).to_string())
+}
+
+/// The delimiter of a first line such as `sep=;`, which Excel understands.
+fn declared_delimiter(mut lines: Lines) -> Result<Option<u8>, Problem> {
+    let Some(line) = lines.next_line()?.filter(|line| line.number == 1) else {
+        return Ok(None);
+    };
+    let text = line.content().replace('"', "").to_ascii_lowercase();
+    let value = text.strip_prefix("sep=").unwrap_or_default();
+    // A spreadsheet that saves the line again pads it with delimiters.
+    let delimiter = value.split_at_checked(1).and_then(|(first, rest)| {
+        let is_padded = rest.trim_end().chars().all(|letter| first.starts_with(letter));
+        is_padded.then(|| parse_delimiter(first).ok()).flatten()
+    });
+    Ok(delimiter.or_else(|| parse_delimiter(value).ok()))
+}
+
+/// Refuses the file if another row or delimiter also gives a plausible header.
+fn check_rivals(sample: &Sample, row: &Cells, others: &[(&Sample, &Cells)], key: &str) -> Result<(), Problem> {
+    let key = quoted(key);
+    for (other_sample, other) in others {
+        let (first, second) = (name(sample.dialect.delimiter), name(other_sample.dialect.delimiter));
+        if other.line == row.line && other.cells != row.cells {
+            let text = format!("has the field {key} with either {first} or {second} as the delimiter");
+            return Err(Problem::at(row.line, text).advise("choose one with --delimiter"));
+        }
+        if other.filled() > row.span() {
+            let text = format!(
+                "and line {} both have the field {key}; either could be the header",
+                other.line
+            );
+            return Err(Problem::at(row.line, text).advise("choose one with --header-line"));
+        }
+    }
+    Ok(())
+}
+
+/// Says why no row names the key, from the row that looks most like a header.
+fn explain_absence(samples: Vec<Sample>, key: &str) -> Option<Problem> {
+    let tables = samples.iter().filter_map(Sample::first_table_row);
+    let table = tables.min_by_key(|row| (row.line, std::cmp::Reverse(row.filled())));
+    let first = samples
+        .iter()
+        .find_map(|sample| sample.rows.iter().find(|row| row.filled() > 0));
+    let table_line = table.map_or(u64::MAX, |row| row.line);
+    let missing = table.or(first).map(|row| {
+        if row.cells.as_slice().contains('\0') {
+            return Problem::at(
+                row.line,
+                "contains NUL bytes, so it is binary data or in an unknown encoding",
+            )
+            .advise("give a CSV or JSON file, or name its encoding with --encoding");
+        }
+        let text = format!("has no field {}; it has {}", quoted(key), listed(row.cells.iter()));
+        Problem::at(row.line, text)
+            .advise("the file needs a header row that names this field; see also --delimiter, --header-line, --format")
+    });
+    let errors = samples.into_iter().filter_map(|sample| sample.error);
+    let error = errors
+        .filter(|(line, _)| *line < table_line)
+        .min_by_key(|(line, _)| *line);
+    error.map(|(_, problem)| problem).or(missing)
+}
+
+impl Sample {
+    fn read(lines: Lines, delimiter: u8, options: &ReadOptions) -> Self {
+        let dialect = Dialect {
+            delimiter,
+            quotes: !options.no_quotes,
+            padding: if options.keep_whitespace {
+                Padding::None
+            } else {
+                Padding::Around
+            },
+        };
+        let mut reader = CellReader::new(lines, dialect);
+        let (mut rows, mut error, mut bytes) = (Vec::new(), None, 0_usize);
+        for _ in 0..SAMPLE_ROWS {
+            match reader.next() {
+                Ok(Some(row)) => {
+                    bytes = bytes.saturating_add(row.cells.as_slice().len());
+                    rows.push(row);
+                }
+                Err(RowError::Syntax(line, problem)) => error = error.or(Some((line, problem))),
+                Err(RowError::Text(problem)) => {
+                    // The header may be in the unreadable part, so this error comes before any other.
+                    error = Some((0, problem));
+                    break;
+                }
+                Ok(None) => break,
+            }
+            if bytes > SAMPLE_BYTES {
+                break;
+            }
+        }
+        Self { dialect, rows, error }
+    }
+
+    /// The first row that has several values, and as many cells as the row after it.
+    fn first_table_row(&self) -> Option<&Cells> {
+        let widths = self.rows.iter().skip(1).map(|next| Some(next.cells.len()));
+        let mut pairs = self.rows.iter().zip(widths.chain([None]));
+        let found = pairs.find(|(row, next)| row.filled() > 1 && next.is_none_or(|width| width == row.cells.len()));
+        found.map(|(row, _)| row)
+    }
+
+    /// Whether this sample's delimiter, which was not chosen, gives the header and all rows below it equal widths.
+    fn also_splits(&self, chosen: &Self, header: &Cells) -> bool {
+        let mut rows = self.rows.iter().skip_while(|row| row.line != header.line);
+        let width = rows.next().map_or(0, |row| row.cells.len());
+        self.dialect.delimiter != chosen.dialect.delimiter
+            && self.error.is_none()
+            && width > 1
+            && rows.all(|row| row.cells.len() == width)
+    }
+
+    /// Checks that the rows above the header are titles. A row with as many values as the header may be data, unless
+    /// it is a label with a value and an empty row sets it apart.
+    fn check_rows_above(&self, header: &Cells, key: &str, findings: &mut Findings) -> Result<(), Problem> {
+        let above: Vec<&Cells> = self.rows.iter().take_while(|row| row.line < header.line).collect();
+        let last = above.iter().rfind(|row| row.filled() > 0);
+        let set_apart = last.is_some_and(|row| row.line.saturating_add(1) < header.line);
+        let is_title = |row: &Cells| row.filled() < header.filled() || (set_apart && row.filled() <= 2);
+        let line = header.line;
+        if let Some(row) = above.iter().find(|row| !is_title(row)) {
+            let (key, names) = (quoted(key), listed(row.cells.iter()));
+            let text = format!("has no field {key}; it has {names}. Line {line} has it, but may be data");
+            let advice = format!("if line {line} is the header, pass --header-line {line}");
+            return Err(Problem::at(row.line, text).advise(advice));
+        }
+        let malformed_above = self.error.as_ref().is_some_and(|(at, _)| (1..line).contains(at));
+        if last.is_some() || malformed_above {
+            findings.note(format!("the header is in line {line}; the lines above it are ignored"));
+        }
+        Ok(())
+    }
+}

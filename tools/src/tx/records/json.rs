@@ -1,0 +1,262 @@
+//! Records in JSON: one object per line, an array of objects, or a sequence of objects that span lines.
+//!
+//! `serde_json` validates each record, but values are sliced from its text, so numbers keep every digit.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use serde::de::{DeserializeOwned, IgnoredAny};
+
+use super::lines::{Lines, is_padding, too_long};
+use super::options::Format;
+use super::{MAX_RECORD_BYTES, Problem, Row, quoted};
+
+/// Characters at the start of an input that decide its format.
+const SAMPLE_CHARS: usize = 8192;
+
+type Members = Vec<(String, Range<usize>)>;
+
+/// Detects the format from the first characters. The file's name only decides for a CSV header that starts with a
+/// bracket, such as `[id],[name]`.
+pub(super) fn detect(mut lines: Lines, named_csv: bool) -> Result<Format, Problem> {
+    let (mut sample, mut first_line) = (String::new(), 1);
+    while sample.len() < SAMPLE_CHARS {
+        match lines.next_char() {
+            Ok(Some((line, letter))) if sample.is_empty() => {
+                first_line = line;
+                sample.extend(Some(letter).filter(|letter| !is_padding(*letter)));
+            }
+            Ok(Some((_, letter))) => sample.push(letter),
+            Err(problem) if sample.is_empty() => return Err(problem),
+            // The reader of the format reports the error in its place.
+            Ok(None) | Err(_) => break,
+        }
+    }
+    let mut rows = sample.split(['\r', '\n']).map(str::trim);
+    let first = rows.next().unwrap_or_default();
+    if first.starts_with("```") {
+        return Err(Problem::at(first_line, "is a Markdown code fence").advise("remove both fences"));
+    }
+    let second = sample.chars().skip(1).find(|letter| !letter.is_whitespace());
+    let is_cut_off = first.len() == sample.trim_end().len() && sample.len() >= SAMPLE_CHARS;
+    let is_incomplete = |text| serde_json::from_str::<IgnoredAny>(text).is_err_and(|error| error.is_eof());
+    let is_record = |row: &str| row.starts_with("{\"") && members(row.trim_end_matches(',')).is_ok();
+    Ok(match (sample.chars().next(), second) {
+        (Some('['), None | Some('{' | '[' | ']' | '"')) => Format::Json,
+        (Some('['), _) if serde_json::from_str::<IgnoredAny>(first).is_ok() => Format::Json,
+        (Some('{'), Some('"')) if is_incomplete(first) && !is_cut_off => Format::Json,
+        (Some('{'), _) if second == Some('"') || !named_csv => Format::Ndjson,
+        // JSON below a comment or a log line must be refused as JSON, not read as CSV with a title.
+        _ if !named_csv && rows.any(is_record) => Format::Ndjson,
+        _ => Format::Csv,
+    })
+}
+
+pub(super) struct Objects {
+    lines: Lines,
+    /// `None` for NDJSON.
+    place: Option<Place>,
+}
+
+/// What was read last between the records of a JSON document.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    /// Outside of any array.
+    Top,
+    /// The bracket that opens the array, in this line.
+    Bracket(u64),
+    /// An element of that array.
+    Element(u64),
+    /// The comma after an element.
+    Comma(u64),
+}
+
+impl Objects {
+    pub(super) fn new(lines: Lines, format: Format) -> Self {
+        let place = (format == Format::Json).then_some(Place::Top);
+        Self { lines, place }
+    }
+
+    pub(super) fn next(&mut self) -> Result<Option<Row>, Problem> {
+        match self.place {
+            Some(place) => self.next_in_document(place),
+            None => self.next_line(),
+        }
+    }
+
+    fn next_line(&mut self) -> Result<Option<Row>, Problem> {
+        while let Some(line) = self.lines.next_line()? {
+            if !line.is_blank() {
+                validate(line.content(), line.number)?;
+                return row(line.content().to_owned(), line.number).map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_in_document(&mut self, mut place: Place) -> Result<Option<Row>, Problem> {
+        while let Some((line, letter)) = self.lines.next_char()? {
+            place = match (place, letter) {
+                _ if is_padding(letter) => place,
+                (Place::Top, '[') => Place::Bracket(line),
+                (Place::Element(opened), ',') => Place::Comma(opened),
+                (Place::Bracket(_) | Place::Element(_), ']') => Place::Top,
+                (Place::Top, '{') => return self.read_object(line, Place::Top),
+                (Place::Bracket(opened) | Place::Comma(opened), '{') => {
+                    return self.read_object(line, Place::Element(opened));
+                }
+                _ => {
+                    let expected = match (place, letter) {
+                        (Place::Element(_), _) => "where a comma or ']' is expected",
+                        (Place::Comma(_), ']') => "after a trailing comma",
+                        _ => "where a JSON object is expected",
+                    };
+                    let text = format!("has {} {expected}", quoted(&letter.to_string()));
+                    return Err(Problem::at(line, text));
+                }
+            };
+        }
+        match place {
+            Place::Top => Ok(None),
+            Place::Bracket(opened) | Place::Element(opened) | Place::Comma(opened) => {
+                Err(Problem::at(opened, "opens a JSON array that is never closed").advise("is the file truncated?"))
+            }
+        }
+    }
+
+    /// Reads the rest of an object whose opening brace is in `line`.
+    fn read_object(&mut self, line: u64, after: Place) -> Result<Option<Row>, Problem> {
+        let (mut text, mut depth, mut in_string, mut escaped) = ("{".to_owned(), 1_usize, false, false);
+        while depth > 0
+            && let Some((_, letter)) = self.lines.next_char()?
+        {
+            text.push(letter);
+            if text.len() > MAX_RECORD_BYTES {
+                validate_start(&text, line)?;
+                return Err(too_long(line, "opens a JSON object that is not closed within"));
+            }
+            match letter {
+                _ if escaped => escaped = false,
+                '\\' => escaped = in_string,
+                '"' => in_string = !in_string,
+                '{' if !in_string => depth = depth.saturating_add(1),
+                '}' if !in_string => depth = depth.saturating_sub(1),
+                _ => {}
+            }
+        }
+        self.place = Some(after);
+        validate(&text, line)?;
+        row(compact(&text).map_err(|what| Problem::at(line, what))?, line).map(Some)
+    }
+}
+
+/// Reports a syntax error in the start of a record, which explains more than its length does.
+fn validate_start(text: &str, line: u64) -> Result<(), Problem> {
+    match serde_json::from_str::<IgnoredAny>(text) {
+        Err(error) if !error.is_eof() => Err(syntax_error(text, line, &error)),
+        _ => Ok(()),
+    }
+}
+
+fn validate(text: &str, line: u64) -> Result<(), Problem> {
+    serde_json::from_str::<IgnoredAny>(text).map_err(|error| syntax_error(text, line, &error))?;
+    if !text.trim_start().starts_with('{') {
+        return Err(Problem::at(line, "is not a JSON object").advise("for an array of objects, pass --format json"));
+    }
+    Ok(())
+}
+
+/// The problem of the record `text`, which starts in `line`.
+fn syntax_error(text: &str, line: u64, error: &serde_json::Error) -> Problem {
+    let message = error.to_string();
+    let cause = message.rsplit_once(" at line ").map_or(&*message, |(cause, _)| cause);
+    let lines_in = if error.is_eof() {
+        0
+    } else {
+        error.line().saturating_sub(1)
+    };
+    let at = line.saturating_add(lines_in as u64);
+    let cause = match text.trim() {
+        text if text.starts_with("//") || text.starts_with('#') => "it is a comment".to_owned(),
+        text if text.starts_with('\0') => "it contains NUL bytes".to_owned(),
+        text if text.ends_with("},") && error.is_syntax() => format!("{cause}; is the comma at its end too many?"),
+        _ if error.is_eof() => "the record that starts there is incomplete".to_owned(),
+        _ if at > line => format!("{cause}, in the record that starts in line {line}"),
+        _ => format!("{cause}, at byte {} of the record", error.column()),
+    };
+    Problem::at(at, format!("is not JSON: {cause}"))
+}
+
+fn row(text: String, line: u64) -> Result<Row, Problem> {
+    let members = members(&text).map_err(|what| Problem::at(line, what))?;
+    let mut known = BTreeSet::new();
+    if let Some((twice, _)) = members.iter().find(|(name, _)| !known.insert(name)) {
+        return Err(Problem::at(line, format!("has the field {} twice", quoted(twice))));
+    }
+    Ok(Row::from_object(line, text, members))
+}
+
+/// Parses the value at the start of `text`, and returns it with the text after it.
+fn split_value<T: DeserializeOwned>(text: &str) -> Result<(T, &str), String> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter();
+    match values.next() {
+        Some(Ok(value)) => Ok((value, text.get(values.byte_offset()..).unwrap_or_default())),
+        // Validation lets only this error through.
+        _ => Err("is not JSON: a \\u escape is half of a surrogate pair".to_owned()),
+    }
+}
+
+/// The members of a valid JSON object, each with the place of its value in `text`.
+fn members(text: &str) -> Result<Members, String> {
+    let offset = |rest: &str| text.len().saturating_sub(rest.len());
+    let (mut members, mut rest) = (Vec::new(), text);
+    while let Some(member) = rest.trim_start().strip_prefix(['{', ','])
+        && !member.trim_start().starts_with('}')
+    {
+        let (name, after_name) = split_value::<String>(member)?;
+        let value = after_name.trim_start().trim_start_matches(':').trim_start();
+        (IgnoredAny, rest) = split_value(value)?;
+        members.push((name, offset(value)..offset(rest)));
+    }
+    Ok(members)
+}
+
+/// Valid JSON without white space between tokens and without needless escapes. Numbers and order are unchanged.
+fn compact(text: &str) -> Result<String, String> {
+    let (mut compact, mut rest) = (String::with_capacity(text.len()), text);
+    loop {
+        let (tokens, string) = rest.split_at(rest.find('"').unwrap_or(rest.len()));
+        compact.extend(tokens.split_ascii_whitespace());
+        if string.is_empty() {
+            return Ok(compact);
+        }
+        let value: serde_json::Value;
+        (value, rest) = split_value(string)?;
+        compact.push_str(&value.to_string());
+    }
+}
+
+/// The digits of `{"hex": "..."}`, which is how `quipu scan` writes bytes that are not text.
+fn hex_digits(value: &str) -> Option<String> {
+    match members(value).ok()?.as_slice() {
+        [(name, range)] if name == "hex" => serde_json::from_str(value.get(range.clone())?).ok(),
+        _ => None,
+    }
+}
+
+/// Whether a valid JSON value can be a key: a string, a number or bytes.
+pub(super) fn is_key(value: &str) -> bool {
+    value.starts_with(|first: char| matches!(first, '"' | '-' | '0'..='9')) || hex_digits(value).is_some()
+}
+
+/// The bytes to store for a valid JSON value. An error continues the sentence "has a field that ...".
+pub(super) fn bytes(value: &str) -> Result<Vec<u8>, String> {
+    if value.starts_with('"') {
+        return split_value::<String>(value).map(|(text, _)| text.into_bytes());
+    }
+    match hex_digits(value) {
+        Some(digits) => hex::decode(digits).map_err(|error| format!("is not hex: {error}")),
+        None if value == "null" => Err("is null".to_owned()),
+        None => Ok(value.into()),
+    }
+}

@@ -1,0 +1,155 @@
+//! One record of a file, with its fields by name.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use csv::StringRecord;
+use serde_json::Value;
+
+use super::findings::listed;
+use super::lines::is_padding;
+use super::{Problem, json, quoted};
+
+/// The columns of a CSV file that are read.
+#[derive(Debug)]
+pub(super) struct Columns {
+    pub(super) header_line: u64,
+    /// The index and name of each column.
+    pub(super) names: Vec<(usize, String)>,
+    pub(super) keep_whitespace: bool,
+}
+
+/// One record.
+#[derive(Debug)]
+pub(crate) struct Row {
+    /// The line where it starts, from 1.
+    pub(crate) line: u64,
+    content: Content,
+}
+
+#[derive(Debug)]
+enum Content {
+    Cells(Arc<Columns>, StringRecord),
+    /// The text of a JSON object, and the name and place of each member's value.
+    Object(String, Vec<(String, Range<usize>)>),
+}
+
+impl Row {
+    pub(super) const fn from_cells(line: u64, columns: Arc<Columns>, cells: StringRecord) -> Self {
+        let content = Content::Cells(columns, cells);
+        Self { line, content }
+    }
+
+    pub(super) const fn from_object(line: u64, text: String, members: Vec<(String, Range<usize>)>) -> Self {
+        let content = Content::Object(text, members);
+        Self { line, content }
+    }
+
+    /// Each field's name and its text as written.
+    fn fields(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
+        match &self.content {
+            Content::Cells(columns, cells) => Box::new(
+                (columns.names.iter()).map(|(index, name)| (name.as_str(), cells.get(*index).unwrap_or_default())),
+            ),
+            Content::Object(text, members) => Box::new(
+                (members.iter()).map(|(name, range)| (name.as_str(), text.get(range.clone()).unwrap_or_default())),
+            ),
+        }
+    }
+
+    /// The names of the fields, in the order of the file.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.fields().map(|(name, _)| name)
+    }
+
+    /// The line that names the fields.
+    fn names_line(&self) -> u64 {
+        match &self.content {
+            Content::Cells(columns, _) => columns.header_line,
+            Content::Object(..) => self.line,
+        }
+    }
+
+    /// How the file spells the field `name`: exactly so, or else in another letter case if only one field matches.
+    pub(crate) fn find(&self, name: &str) -> Result<Option<&str>, Problem> {
+        let index = position(self.names(), name, self.names_line())?;
+        Ok(index.and_then(|index| self.names().nth(index)))
+    }
+
+    /// The field with exactly this name; see [`Self::find`]. A CSV cell or a JSON string gives its text, and
+    /// `{"hex": ...}` the bytes. Other JSON values are returned as written, except `null`, which is refused.
+    pub(crate) fn bytes(&self, name: &str) -> Result<Vec<u8>, Problem> {
+        let written = self.written(name)?;
+        match self.content {
+            Content::Cells(..) => Ok(written.into()),
+            Content::Object(..) => json::bytes(written)
+                .map_err(|what| Problem::at(self.line, format!("has a field {} that {what}", quoted(name)))),
+        }
+    }
+
+    /// The field as a key, and whether white space was removed around it. That is done only in CSV.
+    pub(crate) fn key(&self, name: &str) -> Result<(Vec<u8>, bool), Problem> {
+        let written = self.written(name)?;
+        let refuse = |what| {
+            Err(Problem::at(
+                self.line,
+                format!("has a field {} that {what}", quoted(name)),
+            ))
+        };
+        match &self.content {
+            Content::Cells(columns, _) if columns.keep_whitespace => Ok((written.into(), false)),
+            Content::Cells(..) if written.contains('\0') => refuse("contains a NUL byte; --keep-whitespace keeps it"),
+            Content::Cells(..) => {
+                let key = written.trim_matches(is_padding);
+                Ok((key.into(), key.len() < written.len()))
+            }
+            Content::Object(..) if json::is_key(written) => Ok((self.bytes(name)?, false)),
+            Content::Object(..) => refuse("is neither text nor a number"),
+        }
+    }
+
+    fn written(&self, name: &str) -> Result<&str, Problem> {
+        let field = self.fields().find(|(known, _)| *known == name);
+        field.map(|(_, written)| written).ok_or_else(|| {
+            let text = format!("has no field {}; it has {}", quoted(name), listed(self.names()));
+            Problem::at(self.names_line(), text)
+        })
+    }
+
+    /// The whole record as a JSON object. The fields of a CSV row become strings, in the order of the file.
+    pub(crate) fn into_json(self) -> String {
+        if let Content::Object(text, _) = self.content {
+            return text;
+        }
+        let members = self.fields();
+        let members = members.map(|(name, cell)| format!("{}:{}", Value::from(name), Value::from(cell)));
+        format!("{{{}}}", members.collect::<Vec<_>>().join(","))
+    }
+}
+
+/// A name without surrounding white space and letter case.
+pub(super) fn fold(name: &str) -> String {
+    name.trim_matches(is_padding).to_lowercase()
+}
+
+pub(super) fn same_name(one: &str, other: &str) -> bool {
+    one == other || (!other.is_empty() && fold(one) == fold(other))
+}
+
+/// The index of `wanted` in `names`, which are in `line`. An exact match wins over all others.
+pub(super) fn position<'a>(
+    names: impl Iterator<Item = &'a str>,
+    wanted: &str,
+    line: u64,
+) -> Result<Option<usize>, Problem> {
+    let matches: Vec<(usize, &str)> = names.enumerate().filter(|(_, name)| same_name(name, wanted)).collect();
+    match (matches.iter().find(|(_, name)| *name == wanted), matches.as_slice()) {
+        (Some((index, _)), _) | (None, [(index, _)]) => Ok(Some(*index)),
+        (None, []) => Ok(None),
+        (None, _) => {
+            let names = listed(matches.iter().map(|(_, name)| *name));
+            let text = format!("has several fields that match {}: {names}", quoted(wanted));
+            Err(Problem::at(line, text).advise("spell the name exactly as the file does"))
+        }
+    }
+}
