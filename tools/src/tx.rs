@@ -11,7 +11,7 @@ mod import;
 pub(crate) mod input;
 mod order;
 mod put;
-mod records;
+pub(crate) mod records;
 mod saved;
 mod send;
 pub(crate) mod settle;
