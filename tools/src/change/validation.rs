@@ -133,7 +133,9 @@ mod tests {
     /// A membership of at least `kib` KiB.
     fn sized(kib: usize) -> Membership {
         let mut membership = fixture::membership();
-        membership.members[0].roles = (0..kib * 16).map(|number| format!("{number:063}")).collect();
+        membership.members[0].roles = (0..kib.saturating_mul(16))
+            .map(|number| format!("{number:063}"))
+            .collect();
         membership
     }
 
