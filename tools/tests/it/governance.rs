@@ -359,6 +359,8 @@ fn hand_over_to_an_organisation_without_a_node(network: &Network) {
     let expected = json!({"approvals": "2", "max_lifetime_ms": "60000", "certificates": true, "state_proofs": true});
     assert_eq!(network.succeeds("parameter list")["parameters"], expected);
     assert_refused(network.line("tx put k v --expires-in 5min"), 6, "expiry_too_far");
+    // The default expiry follows the new maximum, not the one in the genesis.
+    network.succeeds("tx put k v");
     assert_refused(network.line("organisation remove other"), 1, "could never be met");
     let remove = "organisation remove other --approvals 1 --administrator other-2.key";
     assert_refused(network.line(remove), 6, "--sign FILE");
