@@ -222,13 +222,15 @@ impl From<Rejection> for Failure {
                 "the network's time is ahead of this machine's: its genesis is dated in the future, or this clock is \
                  behind; compare with `quipu genesis show`, or sign one with a longer --expires-in"
             }
-            Rejection::TooLarge { .. } => "split it, or keep large values elsewhere and their hash here",
+            Rejection::TooLarge { .. } => {
+                "split it, or keep large values elsewhere and store their hash with `tx put --hash-file`"
+            }
             Rejection::WrongNetwork { .. } => "choose the network that it was signed for with --network",
             Rejection::Expired { .. } => "it was not executed; make and sign a new one",
             Rejection::ExpiryTooFar { .. } => "sign one with a shorter --expires-in",
             Rejection::UnknownMember => "choose a member's key with --key or QUIPU_KEY",
             Rejection::NotPermitted { .. } => {
-                "`quipu genesis show` lists the namespaces and who may write in each; choose with --namespace and --key"
+                "`quipu namespace list` shows who may write in each namespace; choose with --namespace and --key"
             }
             Rejection::Busy { .. } => "try again, more slowly",
             Rejection::Malformed(_) | Rejection::BadSignature => "sign it again with this version of quipu",

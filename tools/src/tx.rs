@@ -117,7 +117,7 @@ fn without_effect(receipt: &Receipt, operations: &[Operation]) -> Result<(), Fai
     );
     let hint = match reason {
         Reason::RequirementFailed { .. } => "read the key again, and decide anew",
-        Reason::NotPermitted { .. } => "`quipu genesis show` lists who may write where",
+        Reason::NotPermitted { .. } => "`quipu namespace list` shows who may write where",
         _ => "make and sign a new one",
     };
     Err(Failure::new(Exit::Rejected, reason.code(), text).hint(hint))

@@ -114,8 +114,8 @@ impl Client {
     /// selects the keys that sort before it.
     ///
     /// # Errors
-    /// [`ReadError`]. Nodes that speak only `quipu-client/1` cannot serve an end key or reverse order. They are skipped,
-    /// and the error is [`ClientError::Protocol`] if no other node can be reached.
+    /// [`ReadError`]. Nodes that speak only `quipu-client/1` cannot serve an end key or reverse order. They are
+    /// skipped, and the error is [`ClientError::Protocol`] if no other node can be reached.
     pub async fn scan_range(
         &self,
         range: &KeyRange,

@@ -144,7 +144,8 @@ impl Reader {
                     "{}: is no file of signed transactions (its first line is no header)",
                     path.display()
                 );
-                Err(Failure::general("format", text).hint("`tx import --save FILE` and `tx put --save FILE` write one"))
+                Err(Failure::general("format", text)
+                    .hint("`tx put --save FILE` writes one; for a list of operations, use `quipu tx apply`"))
             }
         }
     }

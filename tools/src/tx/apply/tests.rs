@@ -20,7 +20,7 @@ fn operation() -> impl Strategy<Value = (Operation, Value)> {
         ]
     };
     let namespace = prop::option::of("[a-z]{1,3}");
-    (0..8, namespace, bytes(1), bytes(0), any::<(u64, u32)>()).prop_map(
+    (0..8_usize, namespace, bytes(1), bytes(0), any::<(u64, u32)>()).prop_map(
         |(kind, name, key, value, (height, position))| {
             let namespace = Namespace::new(name.as_deref().unwrap_or("other")).unwrap();
             let op = ["put", "delete"].get(kind).unwrap_or(&"require");
