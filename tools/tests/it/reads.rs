@@ -59,7 +59,8 @@ fn follow(network: &Network, command: &str, between: impl Fn()) -> Vec<String> {
     let (mut command, mut values) = (command.to_owned(), Vec::new());
     for _ in 0..20 {
         let page = in_shell(network, &command).expect(0);
-        let value = |line: &str| line.rsplit('\t').next().unwrap().to_owned();
+        // The value is the second and last column of `scan`, and the third of `history`.
+        let value = |line: &str| line.split('\t').take(3).last().unwrap().to_owned();
         values.extend(page.out.lines().map(value));
         let Some(more) = page.err.lines().find_map(|line| line.strip_prefix("there is more:")) else {
             return values;
@@ -269,6 +270,7 @@ fn a_missing_namespace_is_named_and_a_removed_one_stays_readable() {
     let network = Network::up(1);
     let node = &network.status()[0];
     let run = |line: &str| in_shell(&network, line);
+    run("tx put proven 1 --wait certified").expect(0);
     for read in [
         "scan",
         "get k",
