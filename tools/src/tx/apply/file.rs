@@ -32,7 +32,7 @@ pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<Operation
     let mut json = serde_json::Deserializer::from_str(&text);
     let parsed = json.deserialize_seq(&mut list);
     let parsed = parsed.and_then(|operations| json.end().map(|()| operations));
-    parsed.map_err(|error| explain(&error, list.current))
+    parsed.map_err(|error| explain(&error, list.current, &text))
 }
 
 /// Decodes UTF-8 or UTF-16, with or without a byte order mark. JSON starts with an ASCII character, so a zero byte in
@@ -58,7 +58,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     }
 }
 
-fn explain(error: &serde_json::Error, operation: Option<usize>) -> String {
+fn explain(error: &serde_json::Error, operation: Option<usize>, text: &str) -> String {
     let (line, column) = (error.line(), error.column());
     let full = error.to_string();
     let problem = full.strip_suffix(&format!(" at line {line} column {column}"));
@@ -66,16 +66,22 @@ fn explain(error: &serde_json::Error, operation: Option<usize>) -> String {
     let operation = operation
         .map(|index| format!("operation {index}, "))
         .unwrap_or_default();
-    let kind = if error.classify() == Category::Data {
-        ""
-    } else {
-        "invalid JSON: "
+    let place = format!("{operation}line {line}, column {}", column.max(1));
+    let problem = in_line(problem.as_bytes());
+    if error.classify() == Category::Data {
+        return format!("{place}: {problem}");
+    }
+    let rest = text
+        .lines()
+        .nth(line.saturating_sub(1))
+        .and_then(|line| line.get(column.saturating_sub(1)..));
+    let cause = match rest.and_then(|rest| rest.chars().next()) {
+        Some('/' | '#') => "; JSON has no comments",
+        Some('`') => "; remove the Markdown code fence",
+        Some('\'' | '\u{2018}' | '\u{201c}' | '\u{201e}') => "; strings need straight double quotes",
+        _ => "",
     };
-    format!(
-        "{operation}line {line}, column {}: {kind}{}",
-        column.max(1),
-        in_line(problem.as_bytes())
-    )
+    format!("{place}: invalid JSON: {problem}{cause}")
 }
 
 /// Reads the list of operations.
