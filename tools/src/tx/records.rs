@@ -51,7 +51,7 @@ const SAMPLE_ROWS: usize = 100;
 /// The search also ends after this many bytes.
 const SAMPLE_BYTES: usize = 1 << 20;
 /// Most bytes accepted from a pipe, which is copied to a temporary file.
-const MAX_PIPE_BYTES: u64 = 4 << 30;
+const MAX_PIPE_BYTES: u64 = 1 << 30;
 /// Largest ratio of decompressed to compressed size.
 const MAX_GZIP_RATIO: u64 = 250;
 /// The ratio is checked only above this decompressed size.

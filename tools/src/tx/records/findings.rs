@@ -90,8 +90,8 @@ pub(crate) fn quoted(text: &str) -> String {
 }
 
 /// A list of names for a message.
-pub(super) fn listed<'a>(names: impl Iterator<Item = &'a str>) -> String {
-    let mut shown: Vec<String> = names.take(21).map(quoted).collect();
+pub(super) fn listed(names: impl Iterator<Item = impl AsRef<str>>) -> String {
+    let mut shown: Vec<String> = names.take(21).map(|name| quoted(name.as_ref())).collect();
     if let Some(last) = shown.get_mut(20) {
         "...".clone_into(last);
     }

@@ -105,7 +105,8 @@ fn check_rivals(sample: &Sample, row: &Cells, others: &[(&Sample, &Cells)], key:
             let text = format!("has the field {key} with either {first} or {second} as the delimiter");
             return Err(Problem::at(row.line, text).advise("choose one with --delimiter"));
         }
-        if other.filled() > row.span() {
+        let is_comparable = first == second || row.cells.len() == 1;
+        if is_comparable && other.filled() > row.span() {
             let text = format!(
                 "and line {} both have the field {key}; either could be the header",
                 other.line
@@ -196,12 +197,14 @@ impl Sample {
     }
 
     /// Checks that the rows above the header are titles. A row with as many values as the header may be data, unless
-    /// it is a label with a value and an empty row sets it apart.
+    /// it is a `#` comment, or a label with a value that an empty row sets apart.
     fn check_rows_above(&self, header: &Cells, key: &str, findings: &mut Findings) -> Result<(), Problem> {
         let above: Vec<&Cells> = self.rows.iter().take_while(|row| row.line < header.line).collect();
         let last = above.iter().rfind(|row| row.filled() > 0);
         let set_apart = last.is_some_and(|row| row.line.saturating_add(1) < header.line);
-        let is_title = |row: &Cells| row.filled() < header.filled() || (set_apart && row.filled() <= 2);
+        let is_title = |row: &Cells| {
+            row.filled() < header.filled() || row.cells.as_slice().starts_with('#') || (set_apart && row.filled() <= 2)
+        };
         let line = header.line;
         if let Some(row) = above.iter().find(|row| !is_title(row)) {
             let (key, names) = (quoted(key), listed(row.cells.iter()));

@@ -75,9 +75,9 @@ impl Input {
 
     /// The failure for a problem of this input.
     pub(crate) fn refuse(&self, problem: Problem) -> Failure {
-        match &problem {
-            Problem::Io(error) => Failure::file(self.name(), "read", error),
-            Problem::Content { advice, .. } => Failure::usage(format!("{}: {problem}", self.name().display()))
+        match problem {
+            Problem::Io(error) => Failure::file(self.name(), "read", &error),
+            Problem::Content { ref advice, .. } => Failure::usage(format!("{}: {problem}", self.name().display()))
                 .hint(format_args!("nothing was sent; {advice}")),
         }
     }

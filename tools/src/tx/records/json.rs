@@ -11,8 +11,8 @@ use super::lines::{Lines, is_padding, too_long};
 use super::options::Format;
 use super::{MAX_RECORD_BYTES, Problem, Row, quoted};
 
-/// Characters at the start of an input that decide its format.
-const SAMPLE_CHARS: usize = 8192;
+/// Bytes at the start of an input that decide its format.
+const DETECTION_BYTES: usize = 8192;
 
 type Members = Vec<(String, Range<usize>)>;
 
@@ -20,16 +20,16 @@ type Members = Vec<(String, Range<usize>)>;
 /// bracket, such as `[id],[name]`.
 pub(super) fn detect(mut lines: Lines, named_csv: bool) -> Result<Format, Problem> {
     let (mut sample, mut first_line) = (String::new(), 1);
-    while sample.len() < SAMPLE_CHARS {
+    for _ in 0..MAX_RECORD_BYTES {
         match lines.next_char() {
             Ok(Some((line, letter))) if sample.is_empty() => {
                 first_line = line;
                 sample.extend(Some(letter).filter(|letter| !is_padding(*letter)));
             }
-            Ok(Some((_, letter))) => sample.push(letter),
+            Ok(Some((_, letter))) if sample.len() < DETECTION_BYTES => sample.push(letter),
             Err(problem) if sample.is_empty() => return Err(problem),
-            // The reader of the format reports the error in its place.
-            Ok(None) | Err(_) => break,
+            // After an error, the reader of the format reports it in its place.
+            _ => break,
         }
     }
     let mut rows = sample.split(['\r', '\n']).map(str::trim);
@@ -38,7 +38,7 @@ pub(super) fn detect(mut lines: Lines, named_csv: bool) -> Result<Format, Proble
         return Err(Problem::at(first_line, "is a Markdown code fence").advise("remove both fences"));
     }
     let second = sample.chars().skip(1).find(|letter| !letter.is_whitespace());
-    let is_cut_off = first.len() == sample.trim_end().len() && sample.len() >= SAMPLE_CHARS;
+    let is_cut_off = first.len() == sample.trim_end().len() && sample.len() >= DETECTION_BYTES;
     let is_incomplete = |text| serde_json::from_str::<IgnoredAny>(text).is_err_and(|error| error.is_eof());
     let is_record = |row: &str| row.starts_with("{\"") && members(row.trim_end_matches(',')).is_ok();
     Ok(match (sample.chars().next(), second) {

@@ -72,7 +72,7 @@ impl Row {
 
     /// How the file spells the field `name`: exactly so, or else in another letter case if only one field matches.
     pub(crate) fn find(&self, name: &str) -> Result<Option<&str>, Problem> {
-        let index = position(self.names(), name, self.names_line())?;
+        let index = position(&self.names().collect::<Vec<_>>(), name, self.names_line())?;
         Ok(index.and_then(|index| self.names().nth(index)))
     }
 
@@ -137,12 +137,13 @@ pub(super) fn same_name(one: &str, other: &str) -> bool {
 }
 
 /// The index of `wanted` in `names`, which are in `line`. An exact match wins over all others.
-pub(super) fn position<'a>(
-    names: impl Iterator<Item = &'a str>,
-    wanted: &str,
-    line: u64,
-) -> Result<Option<usize>, Problem> {
-    let matches: Vec<(usize, &str)> = names.enumerate().filter(|(_, name)| same_name(name, wanted)).collect();
+pub(super) fn position(names: &[&str], wanted: &str, line: u64) -> Result<Option<usize>, Problem> {
+    let matches: Vec<(usize, &str)> = names
+        .iter()
+        .copied()
+        .enumerate()
+        .filter(|(_, name)| same_name(name, wanted))
+        .collect();
     match (matches.iter().find(|(_, name)| *name == wanted), matches.as_slice()) {
         (Some((index, _)), _) | (None, [(index, _)]) => Ok(Some(*index)),
         (None, []) => Ok(None),

@@ -92,7 +92,8 @@ impl Suspects {
         let (line, filled) = (row.line, row.filled());
         let label = row.cells.iter().find(|cell| !is_blank(cell)).unwrap_or_default();
         let key = row.cells.get(self.key_column).unwrap_or_default().trim();
-        let is_total = TOTALS.contains(&fold(label).trim_end_matches(':'));
+        let folded = fold(label);
+        let is_total = TOTALS.contains(&folded.trim_end_matches(':'));
         let is_wordy = key.contains(' ') || key.starts_with('#');
         let has_gaps = filled < self.names.iter().filter(|name| !name.is_empty()).count();
         let is_ruler = key.len() > 1 && row.cells.as_slice().bytes().all(|byte| b"-=+:` ".contains(&byte));
@@ -103,7 +104,16 @@ impl Suspects {
         } else if filled == 1 && has_gaps && is_wordy && self.wordy_keys == Some(false) {
             "a footer or a comment"
         } else {
-            if is_total {
+            let starts_as_total = folded
+                .split([' ', ':'])
+                .next()
+                .is_some_and(|word| TOTALS.contains(&word));
+            if filled == 1 && has_gaps && (is_wordy || self.names.len() > 2) {
+                findings.warn_at(
+                    line,
+                    "has only one value and may be a footer, but is read as a record; see --skip-lines",
+                );
+            } else if is_total || (starts_as_total && has_gaps) {
                 findings.warn_at(
                     line,
                     "may be a row of totals, but is read as a record; see --skip-lines",

@@ -53,7 +53,8 @@ impl Table {
             };
             return Err(Problem::at(line, text).advise("give each column a name of its own"));
         }
-        let found = position(columns.iter().map(|(_, name)| name.as_str()), key, line)?;
+        let names: Vec<&str> = columns.iter().map(|(_, name)| name.as_str()).collect();
+        let found = position(&names, key, line)?;
         let missing = || Problem::at(line, format!("has no field {}", quoted(key)));
         let (key_column, _) = *found.and_then(|index| columns.get(index)).ok_or_else(missing)?;
         Ok(Self {
@@ -150,7 +151,8 @@ fn drop_empty_columns(
             // One unnamed column is usual: pandas and R write their index so. But if the first row has no value after
             // the last name, a later one is probably there because an unquoted delimiter has shifted its row.
             if has_unnamed_field || (index >= header.row.span() && !is_first_row) {
-                let advice = "give the column a name, or put fields that contain the delimiter in double quotes";
+                let advice = "give the column a name, or put fields that contain the delimiter in double quotes; see \
+                              also --keep-empty-columns";
                 return Err(Problem::at(row.line, text).advise(advice));
             }
             has_unnamed_field = true;
