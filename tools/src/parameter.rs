@@ -123,7 +123,11 @@ mod tests {
     proptest! {
         #[test]
         fn a_listed_lifetime_can_be_set_in_either_unit(
-            ms in prop_oneof![MAX_LIFETIME_RANGE_MS, (1..=1440_u64).prop_map(|min| min.saturating_mul(60_000)), Just(86_400_000)],
+            ms in prop_oneof![
+                MAX_LIFETIME_RANGE_MS,
+                (1..=1440_u64).prop_map(|minutes| minutes.saturating_mul(60_000)),
+                Just(86_400_000),
+            ],
         ) {
             for (name, value) in [(Name::MaxLifetime, write_lifetime(ms)), (Name::MaxLifetimeMs, ms.to_string())] {
                 let mut parameters = default_parameters(3);

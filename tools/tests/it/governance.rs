@@ -109,10 +109,10 @@ fn a_consortium_admits_a_partner_replaces_a_key_and_removes_a_founder() {
     admit_dune(&mut network);
     share_a_namespace(&network);
     replace_the_key_of_bank(&network);
-    remove_city(&mut network);
+    remove_city(&network);
     let last = network.until(&words("tx put last value --wait certified"));
     let last: u64 = text(&last["height"]).parse().unwrap();
-    expect_removed_keys_refused(&mut network);
+    expect_removed_keys_refused(&network);
 
     let reports = network.verify(&["acme", "dune", "city"]);
     let height = |report: &Value| text(&report["height"]).parse::<u64>().unwrap();
@@ -177,7 +177,9 @@ fn replace_the_key_of_bank(network: &Consortium) {
     assert_eq!(shown["changes"], json!([line]));
 }
 
-fn remove_city(network: &mut Consortium) {
+fn remove_city(network: &Consortium) {
+    // The harder case: the node that leaves is the leader.
+    network.until(&words("node transfer-leader city --administrator acme.key"));
     let shown = network.change_apart("organisation remove city", &["bank-2", "acme", "dune"]);
     assert_warns(&shown, "every administrator (3 of 3)");
     let list = |what: &str| network.until(&[what, "list"])[format!("{what}s")].clone();
@@ -197,7 +199,7 @@ fn remove_city(network: &mut Consortium) {
     assert_refused(network.run(remove), 1, "approvals = 3 could never be met");
 }
 
-fn expect_removed_keys_refused(network: &mut Consortium) {
+fn expect_removed_keys_refused(network: &Consortium) {
     // The removed node still runs, and must not serve its former members either.
     for command in [
         "tx put k v --key clerk-city.key",
