@@ -20,7 +20,7 @@ fn operation() -> impl Strategy<Value = (Operation, Value)> {
         ]
     };
     let namespace = prop::option::of("[a-z]{1,3}");
-    (0..8, namespace, bytes(1), bytes(0), any::<(u64, u32)>()).prop_map(
+    (0..8_usize, namespace, bytes(1), bytes(0), any::<(u64, u32)>()).prop_map(
         |(kind, name, key, value, (height, position))| {
             let namespace = Namespace::new(name.as_deref().unwrap_or("other")).unwrap();
             let op = ["put", "delete"].get(kind).unwrap_or(&"require");
@@ -145,6 +145,9 @@ fn a_file_that_is_not_one_list_of_objects_is_refused() {
             "line 1, column 28: invalid JSON: trailing",
         ),
         (b" \n", "is empty"),
+        (b"// note\n[]", "JSON has no comments"),
+        (b"```json\n[]", "Markdown code fence"),
+        (b"[{'op': 'put'}]", "straight double quotes"),
         (b"[]", "no operations"),
         (br#"{"op":"delete","key":"a"}"#, "expected a list of operations"),
         (br#"[["delete","a",null,null,null,null,null]]"#, "expected an object"),
