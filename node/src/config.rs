@@ -3,6 +3,7 @@
 //! Order: flag, environment, file, default. Unknown fields are errors: a mistyped name must not be ignored.
 
 mod extra;
+mod text;
 mod timing;
 
 use std::net::SocketAddr;
@@ -280,12 +281,12 @@ pub fn read_all(dir: &Path) -> Result<(ConfigFile, ExtraSections), ConfigError> 
     if length > MAX_CONFIG_BYTES {
         return Err(ConfigError::TooLong { path, length });
     }
-    let text = std::fs::read_to_string(&path).map_err(failed)?;
+    let bytes = std::fs::read(&path).map_err(failed)?;
     let invalid = |message: String| ConfigError::Invalid {
         path: path.clone(),
         message,
     };
-    let (config, extra) = extra::parse(&text).map_err(invalid)?;
+    let (config, extra) = text::decode(&bytes).and_then(extra::parse).map_err(invalid)?;
     config.check().and_then(|()| extra.check()).map_err(invalid)?;
     Ok((config, extra))
 }
@@ -397,6 +398,6 @@ impl ConfigFile {
             ));
         }
         tracing_subscriber::EnvFilter::try_new(&self.log).map_err(|error| format!("log: {error}"))?;
-        Ok(())
+        text::check_log_levels(&self.log)
     }
 }

@@ -34,7 +34,8 @@ impl ExtraSections {
 pub(super) fn parse(text: &str) -> Result<(ConfigFile, ExtraSections), String> {
     let located = |mut error: toml::de::Error| {
         error.set_input(Some(text));
-        error.to_string()
+        let offset = error.span().map_or(0, |span| span.start);
+        super::text::explain(error.to_string(), text, offset)
     };
     let mut base = DeTable::parse(text).map_err(located)?;
     let moved = SECTIONS.iter().filter_map(|name| base.get_mut().remove_entry(*name));

@@ -1,0 +1,101 @@
+//! Checks of `node.toml` for mistakes that editors and copying cause, and that the TOML parser does not name.
+
+/// The file as text. The error names the line of the first invalid byte.
+pub(super) fn decode(bytes: &[u8]) -> Result<&str, String> {
+    if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..]) {
+        return Err("the file is in UTF-16 or UTF-32; save it as UTF-8".to_owned());
+    }
+    str::from_utf8(bytes).map_err(|error| {
+        let line = bytes.iter().take(error.valid_up_to()).filter(|byte| **byte == b'\n');
+        format!(
+            "line {} is not UTF-8; save the file as UTF-8",
+            line.count().saturating_add(1)
+        )
+    })
+}
+
+/// Adds the probable cause to the parser's `message`, if the line at byte `offset` has one that is hard to see.
+pub(super) fn explain(message: String, text: &str, offset: usize) -> String {
+    let (before, after) = text.split_at_checked(offset).unwrap_or_default();
+    let start = before.rsplit('\n').next().unwrap_or_default();
+    let line = format!("{start}{}", after.lines().next().unwrap_or_default());
+    let code = line.split('#').next().unwrap_or_default();
+    let cause = if line.trim_end_matches('\r').contains('\r') {
+        "lines end in CR alone; save the file with LF or CRLF line ends"
+    } else if code.starts_with("```") {
+        "this is a Markdown code fence; remove both fences"
+    } else if code.contains(|letter: char| !letter.is_ascii() && (letter.is_whitespace() || letter == '\u{200b}')) {
+        "the line has a no-break or other special space; replace it with an ordinary space"
+    } else if code.contains(['“', '”', '„', '‘', '’']) {
+        "the line has typographic quotes; replace them with \""
+    } else {
+        return message;
+    };
+    format!("{}\n{cause}", message.trim_end())
+}
+
+/// Refuses a mistyped log level. A filter takes any unknown word for a module's name, and would then log nothing.
+pub(super) fn check_log_levels(filter: &str) -> Result<(), String> {
+    const NOT_LEVELS: [&str; 8] = [
+        "warning",
+        "err",
+        "errors",
+        "fatal",
+        "critical",
+        "verbose",
+        "information",
+        "all",
+    ];
+    let is_module_letter = |letter: char| letter.is_ascii_alphanumeric() || "_:-".contains(letter);
+    let is_wrong = |word: &&str| !word.chars().all(is_module_letter) || NOT_LEVELS.contains(&&*word.to_lowercase());
+    // Span filters, in brackets, have a syntax of their own.
+    let mut words = filter.split(',').map(str::trim).filter(|word| !word.contains('='));
+    match words.find(is_wrong) {
+        Some(word) if !filter.contains('[') => Err(format!(
+            "log: {word:?} is neither a level nor a module; the levels are off, error, warn, info, debug and trace"
+        )),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{CONFIG_FILE, read_all};
+
+    fn read(rest: &[u8]) -> Result<(), String> {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(
+            dir.path().join(CONFIG_FILE),
+            [rest, b"\nlisten = \"127.0.0.1:7400\"\n"].concat(),
+        )
+        .unwrap();
+        read_all(dir.path()).map(drop).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn mistakes_of_editors_are_named() {
+        for (text, cause) in [
+            (&b"\xff\xfel\0"[..], "UTF-16"),
+            (b"\n# K\xf6ln", "line 2 is not UTF-8"),
+            (b"log = \"info\"\rmax_clients = 9", "CR alone"),
+            (b"```toml", "code fence"),
+            ("log\u{a0}= \"info\"".as_bytes(), "no-break"),
+            ("log = “info”".as_bytes(), "typographic quotes"),
+            (b"log = \"info.\"", "neither a level nor a module"),
+            (b"log = \"Warning\"", "neither a level nor a module"),
+        ] {
+            let error = read(text).unwrap_err();
+            assert!(error.contains(cause), "{cause}: {error}");
+        }
+        for text in ["\u{feff}log = \"INFO\"\r", "log = \"warn,quipu_node::http,quinn=off\""] {
+            assert_eq!(read(text.as_bytes()), Ok(()));
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn a_cause_only_adds_to_the_message(text in "[`#\r\n\u{a0}“a]{0,12}", offset in 0..40_usize) {
+            assert!(super::explain("wrong".to_owned(), &text, offset).starts_with("wrong"));
+        }
+    }
+}
