@@ -176,6 +176,16 @@ fn syntax_error(text: &str, line: u64, error: &serde_json::Error) -> Problem {
         error.line().saturating_sub(1)
     };
     let at = line.saturating_add(lines_in as u64);
+    let line_start: usize = text.split_inclusive('\n').take(lines_in).map(str::len).sum();
+    let offset = line_start.saturating_add(error.column().saturating_sub(1));
+    let (before, after) = text.split_at_checked(offset).unwrap_or_default();
+    let cause = if after.starts_with("NaN") || after.starts_with("Infinity") {
+        "NaN and Infinity are not JSON numbers"
+    } else if before.trim_end().ends_with(',') && after.starts_with(['}', ']']) {
+        "trailing comma"
+    } else {
+        cause
+    };
     let cause = match text.trim() {
         text if text.starts_with("//") || text.starts_with('#') => "it is a comment".to_owned(),
         text if text.starts_with('\0') => "it contains NUL bytes".to_owned(),

@@ -33,8 +33,10 @@ pub(super) struct Suspects {
     delimiter: char,
     keep_all_rows: bool,
     allow_multiline: bool,
-    /// Whether any key so far reads like a sentence. `None` before the first record.
-    wordy_keys: Option<bool>,
+    /// Whether any key so far has a space inside.
+    keys_have_spaces: bool,
+    /// Empty before the first record.
+    last_key: String,
 }
 
 impl Suspects {
@@ -45,7 +47,8 @@ impl Suspects {
             delimiter: header.dialect.delimiter.into(),
             keep_all_rows: options.keep_all_rows,
             allow_multiline: options.allow_multiline,
-            wordy_keys: None,
+            keys_have_spaces: false,
+            last_key: String::new(),
         }
     }
 
@@ -92,38 +95,37 @@ impl Suspects {
         let (line, filled) = (row.line, row.filled());
         let label = row.cells.iter().find(|cell| !is_blank(cell)).unwrap_or_default();
         let key = row.cells.get(self.key_column).unwrap_or_default().trim();
+        let has_gaps = filled < self.names.iter().filter(|name| !name.is_empty()).count();
         let folded = fold(label);
         let is_total = TOTALS.contains(&folded.trim_end_matches(':'));
-        let is_wordy = key.contains(' ') || key.starts_with('#');
-        let has_gaps = filled < self.names.iter().filter(|name| !name.is_empty()).count();
-        let is_ruler = key.len() > 1 && row.cells.as_slice().bytes().all(|byte| b"-=+:` ".contains(&byte));
-        let kind = if is_total && has_gaps {
-            "a row of totals"
-        } else if is_ruler {
-            "a dividing line"
-        } else if filled == 1 && has_gaps && is_wordy && self.wordy_keys == Some(false) {
-            "a footer or a comment"
-        } else {
-            let starts_as_total = folded
-                .split([' ', ':'])
-                .next()
-                .is_some_and(|word| TOTALS.contains(&word));
-            if filled == 1 && has_gaps && (is_wordy || self.names.len() > 2) {
-                findings.warn_at(
-                    line,
-                    "has only one value and may be a footer, but is read as a record; see --skip-lines",
-                );
-            } else if is_total || (starts_as_total && has_gaps) {
-                findings.warn_at(
-                    line,
-                    "may be a row of totals, but is read as a record; see --skip-lines",
-                );
-            }
-            self.wordy_keys = Some(is_wordy || self.wordy_keys == Some(true));
-            return Ok(());
+        let first_word = folded.split([' ', ':']).next().unwrap_or_default();
+        // A row with one value, which has another pattern than the key above it.
+        let is_lone = filled == 1 && has_gaps && !self.last_key.is_empty() && shape(key) != shape(&self.last_key);
+        let is_sentence = key.starts_with('#') || key.contains(": ") || key.split(' ').count() > 2;
+        let refuse = |kind| {
+            let advice = format!("pass --skip-lines {line} to ignore it, or --keep-all-rows if it is a record");
+            Err(Problem::at(line, format!("looks like {kind}: {}", quoted(label))).advise(advice))
         };
-        let advice = format!("pass --skip-lines {line} to ignore it, or --keep-all-rows if it is a record");
-        Err(Problem::at(line, format!("looks like {kind}: {}", quoted(label))).advise(advice))
+        if is_total && has_gaps && (key.is_empty() || key == label.trim()) {
+            return refuse("a row of totals");
+        } else if key.len() > 1 && row.cells.as_slice().bytes().all(|byte| b"-=+:` ".contains(&byte)) {
+            return refuse("a dividing line");
+        } else if is_lone && is_sentence && !self.keys_have_spaces {
+            return refuse("a footer or a comment");
+        } else if is_lone {
+            findings.warn_at(
+                line,
+                "has only one value and may be a footer, but is read as a record; see --skip-lines",
+            );
+        } else if is_total || (has_gaps && TOTALS.contains(&first_word)) {
+            findings.warn_at(
+                line,
+                "may be a row of totals, but is read as a record; see --skip-lines",
+            );
+        }
+        self.keys_have_spaces |= key.contains(' ');
+        key.clone_into(&mut self.last_key);
+        Ok(())
     }
 
     /// A stray opening quote and a stray closing quote in a later line form a valid field that swallows the rows

@@ -270,6 +270,19 @@ fn rows_that_are_not_data_are_never_imported_silently() {
         "line 3 has only one value",
     );
     refuses("id,city\r\nK1,a\r\n\r\n,b\r\n", "", "line 4 has an empty key");
+    gives("id,n\nK1,\nK2,", "--value n", "K1= K2=", "");
+    gives(
+        "id,n\nOslo,1\nNew York,",
+        "--value n",
+        "Oslo=1 New York=",
+        "line 3 has only one value",
+    );
+    gives(
+        "kind,id,n\ntotal,K1,",
+        "--value n",
+        "K1=",
+        "line 2 may be a row of totals",
+    );
     refuses("id,city\n", "", "holds no records");
 }
 
@@ -388,6 +401,8 @@ fn json_is_stored_as_written() {
 #[test]
 fn malformed_json_is_refused_with_its_line() {
     refuses("{\"id\":1}\n{\"id\":", "", "line 2 is not JSON");
+    refuses("{\"id\":1,\"n\":NaN}", "", "line 1 is not JSON: NaN and Infinity");
+    refuses("[{\"id\":1,\n}]", "", "line 2 is not JSON: trailing comma");
     refuses("// rows\n{\"id\":1}", "", "line 1 is not JSON: it is a comment");
     refuses("```json\n{\"id\":1}\n```", "", "line 1 is a Markdown code fence");
     refuses("{\"id\":1}\n[1]", "", "line 2 is not a JSON object");
