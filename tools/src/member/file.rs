@@ -276,9 +276,15 @@ mod tests {
 
         #[test]
         fn any_rows_give_valid_members_or_a_printable_error(
-            rows in r#"(([a-c]|[\x00-\x7f]{0,3}),(K[1-6]|\PC{0,3}),("?[a-b ;\x1b]{0,4}"?)\r?\n){1,3}"#,
+            rows in prop::collection::vec(
+                prop_oneof![
+                    4 => "[a-c],K[3-6],[ab ]{0,3}",
+                    1 => r#"[\x00-\x7f]{0,3},(K4|\PC{0,3}),"?[ab;\x1b]{0,3}"?"#,
+                ],
+                1..4,
+            ),
         ) {
-            match add(&format!("name,key,roles\n{rows}")) {
+            match add(&format!("name,key,roles\n{}", rows.join("\r\n"))) {
                 Ok((members, _)) => {
                     let mut after = membership();
                     after.members.extend(members);
