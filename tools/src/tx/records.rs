@@ -1,16 +1,8 @@
 //! Reader for files of records as people save them: CSV, NDJSON or JSON, in any common encoding, plain or gzipped.
 //!
-//! Open an [`Input`], then iterate over [`Rows`]. Each [`Row`] has its line and gives its fields by name. The layers,
-//! from the bytes up:
-//!
-//! | Module | Job |
-//! | --- | --- |
-//! | `input` | A file or standard input that can be read more than once |
-//! | `unpack` | Decompresses gzip, and recognises binary files |
-//! | `decode` | Converts to UTF-8 |
-//! | `lines` | Splits and counts lines |
-//! | `cells`, `header`, `table`, `suspects` | CSV: quoting, the header, the data rows, and rows that are not data |
-//! | `json` | NDJSON and JSON |
+//! Open an [`Input`], then iterate over [`Rows`]. Each [`Row`] has its line and gives its fields by name. The bytes
+//! pass through `input`, `unpack`, `decode` and `lines`. Then `json` reads JSON, and `cells`, `header`, `table` and
+//! `suspects` read CSV.
 //!
 //! Memory use does not depend on the number of rows. Input that can be read in two ways is refused, or reported in
 //! [`Findings`]; every guess has an override in [`ReadOptions`].

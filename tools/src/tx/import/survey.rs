@@ -107,7 +107,10 @@ impl Survey {
     }
 
     pub(super) fn json(&self) -> Value {
-        let record = |entry: &Entry| json!({"line": entry.line.to_string(), "key": bytes_json(&entry.key), "value": bytes_json(&entry.value)});
+        let record = |entry: &Entry| {
+            let (key, value) = (bytes_json(&entry.key), bytes_json(&entry.value));
+            json!({"line": entry.line.to_string(), "key": key, "value": value})
+        };
         self.add_to(json!({
             "dry_run": true,
             "detected": self.detected.iter().cloned().collect::<Value>(),
