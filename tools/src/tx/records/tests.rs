@@ -304,6 +304,7 @@ fn every_row_has_the_columns_of_the_header() {
     );
     refuses("id,v,\n1,a,\n2,b, c", "", "line 3 has a value in column 3");
     refuses("id,v\n1,a\n2", "", "line 3 has 1 field, but the header has 2");
+    refuses("id,v\n1,a\n2,b,", "", "line 3 has 3 fields, but the header has 2");
     refuses("id,v\n1,a,b", "", "line 2 has 3 fields, but the header has 2");
     refuses("id,v\n1,a,\n2,b", "", "line 2 has 3 fields, but the header has 2");
     refuses("id,v,v \n1,2,3", "", "line 1 names the field 'v' twice");
