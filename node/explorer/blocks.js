@@ -3,6 +3,7 @@
 import { get, to } from "./api.js";
 import { data, el, facts, hash, number, plural, row, section, table, time, wholeHash, wholeTime } from "./dom.js";
 import { blockHash, fromHex } from "./proof.js";
+import { operationList, senderView } from "./provenance.js";
 
 const KINDS = { opening: "election", transactions: "transactions", membership: "membership" };
 const REASONS = {
@@ -44,12 +45,25 @@ export function outcome({ status, reason }) {
   return el("span", { class: "quiet" }, status ?? "not executed yet");
 }
 
-export const TRANSACTIONS = [["Transaction"], ["Sender"], ["Operations", "wide number"], ["Outcome", "grow"]];
+export const TRANSACTIONS = [["Transaction"], ["Time"], ["Sender"], ["Operations", "grow"], ["Outcome", "outcome"]];
+/** As many operations as the HTTP API gives for each transaction of a block. */
+const LISTED_OPERATIONS = 3;
 
-export function transactionRow({ id, sender, member, operations, status, reason }) {
-  const from = el("a", { href: to.member(sender) }, member ? data(member) : hash(sender));
-  return row(TRANSACTIONS, [hash(id, to.transaction(id)), from, number(operations), outcome({ status, reason })]);
+/** The cells of `TRANSACTIONS`, for a whole transaction or for an item of a block, whose `operations` is a count. */
+export function transactionCells(transaction) {
+  const { id, keys, operations, failed_operation: failed } = transaction;
+  const count = keys ? Number(operations) : operations.length;
+  return [
+    hash(id, to.transaction(id)),
+    time(transaction.time),
+    senderView(transaction),
+    operationList(keys ?? operations.slice(0, LISTED_OPERATIONS), count, failed),
+    [outcome(transaction), failed && count > 1 && el("span", { class: "quiet" }, ` (operation ${failed})`)],
+  ];
 }
+
+export const transactionTable = (transactions, empty) =>
+  table(TRANSACTIONS, transactions.map(transactionCells), empty, "stacked");
 
 export async function showBlocks(place, signal, before) {
   const { blocks, next } = await get(
@@ -97,6 +111,7 @@ export async function showBlock(place, signal, name) {
         "Leader",
         [block.leader ?? `slot ${block.proposer}`, el("span", { class: "quiet" }, `, term ${number(block.term)}`)],
       ],
+      ["Certified by", signers(block)],
       [
         "Certificate",
         block.certificate
@@ -115,11 +130,25 @@ export async function showBlock(place, signal, name) {
       ],
     ),
     block.kind === "transactions" &&
-      section(
-        plural(transactions.length, "transaction"),
-        table(TRANSACTIONS, transactions.map(transactionRow), "This block carries none."),
-      ),
+      section(plural(transactions.length, "transaction"), transactionTable(transactions, "This block carries none.")),
   );
+}
+
+/** The nodes that signed the first certificate that covers a block. */
+function signers({ height, certified_by: certificate }) {
+  if (!certificate) return el("span", { class: "quiet" }, "no certificate covers this block yet");
+  const signer = ({ slot, node, organisation }) =>
+    el(
+      "li",
+      {},
+      node ? data(node) : `slot ${slot}`,
+      organisation && el("span", { class: "quiet" }, " of ", data(organisation)),
+    );
+  const certified = el("a", { href: to.block(certificate.height) }, `block ${number(certificate.height)}`);
+  return [
+    el("ul", { class: "signers" }, certificate.signers.map(signer)),
+    certificate.height !== height && el("span", { class: "quiet" }, "They signed ", certified, ", which builds on it."),
+  ];
 }
 
 /** What this browser has found out by itself. */

@@ -15,7 +15,10 @@ function filled(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (value !== undefined && value !== null && value !== false) element.setAttribute(name, value);
   }
-  element.append(...children.flat(3).filter((child) => child !== null && child !== undefined && child !== false));
+  // One at a time: a large value can have more children than a call can have arguments.
+  for (const child of children.flat(3)) {
+    if (child !== null && child !== undefined && child !== false) element.append(child);
+  }
   return element;
 }
 
@@ -28,9 +31,18 @@ export function data(value, { lines = false, longest = Infinity } = {}) {
   if (typeof value !== "string")
     return el("bdi", { class: "data hex" }, el("span", { class: "mark" }, "hex"), cut(value.hex, longest));
   if (value === "") return el("span", { class: "quiet" }, "empty");
-  const parts = cut(value, longest).split(UNSEEN);
-  const shown = parts.map((part, index) => (index % 2 === 0 ? part : [...part].map((letter) => unseen(letter, lines))));
-  return el("bdi", { class: "data" }, shown);
+  return el("bdi", { class: "data" }, visible(cut(value, longest), lines));
+}
+
+/**
+ * Text in which each invisible character is replaced by a mark with its code point.
+ * @param {string} text
+ * @param {boolean} lines Whether to keep line breaks and tabs.
+ * @returns {(string | HTMLElement)[]}
+ */
+export function visible(text, lines = false) {
+  const parts = text.split(UNSEEN);
+  return parts.flatMap((part, index) => (index % 2 === 0 ? part : [...part].map((letter) => unseen(letter, lines))));
 }
 
 function unseen(letter, lines) {
@@ -102,7 +114,7 @@ export function facts(...pairs) {
 }
 
 /** `columns`: [heading, class]; `rows`: lists of cells, or rows that were made by `row`. */
-export function table(columns, rows, empty) {
+export function table(columns, rows, empty, layout) {
   if (rows.length === 0 && empty) return el("p", { class: "empty" }, empty);
   const heads = columns.map(([heading, kind]) => el("th", { scope: "col", class: kind }, heading));
   const body = el(
@@ -110,7 +122,7 @@ export function table(columns, rows, empty) {
     {},
     rows.map((cells) => (cells instanceof Element ? cells : row(columns, cells))),
   );
-  return el("div", { class: "scroll" }, el("table", {}, el("thead", {}, el("tr", {}, heads)), body));
+  return el("div", { class: "scroll" }, el("table", { class: layout }, el("thead", {}, el("tr", {}, heads)), body));
 }
 
 export function row(columns, cells) {

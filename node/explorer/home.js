@@ -1,7 +1,7 @@
 /** The overview: how high the chain is, how fast it grows, who leads, and what came last. Live. */
 
 import { get, network, now, to, watch } from "./api.js";
-import { BLOCKS, TRANSACTIONS, blockRow, transactionRow } from "./blocks.js";
+import { BLOCKS, blockRow, transactionTable } from "./blocks.js";
 import { data, el, hash, number, svg, table } from "./dom.js";
 import { NODES, every, nodeRows } from "./members.js";
 
@@ -68,13 +68,13 @@ class Overview {
         el("figcaption", {}, el("span", {}, "Transactions a second"), this.connection),
         this.plot,
       ),
+      el("section", {}, el("h2", {}, "Latest transactions"), this.transactions),
       el(
         "div",
         { class: "columns" },
         part("Latest blocks", "#/blocks", this.blocks),
-        el("section", {}, el("h2", {}, "Latest transactions"), this.transactions),
+        part("Nodes", "#/nodes", this.nodes),
       ),
-      part("Nodes", "#/nodes", this.nodes),
     ];
   }
 
@@ -135,7 +135,7 @@ class Overview {
       ),
     );
     const empty = "No transaction yet. The first one will show here at once.";
-    this.transactions.replaceChildren(table(TRANSACTIONS, this.#transactions.map(transactionRow), empty));
+    this.transactions.replaceChildren(transactionTable(this.#transactions, empty));
   }
 
   /** The rate in each `length` seconds, the latest last; null where not all blocks are known. */

@@ -1,7 +1,10 @@
 /** Keys: those of a namespace, and a single one with all that it has held. */
 
 import { get, isDropped, network, to, value } from "./api.js";
-import { data, el, hash, number, section, table } from "./dom.js";
+import { data, el, number, section, table, wholeTime } from "./dom.js";
+import { findVersion, historySections } from "./history.js";
+import { senderView, versionText } from "./provenance.js";
+import { valueView } from "./value.js";
 
 const KEYS = [
   ["Key", "long"],
@@ -24,11 +27,12 @@ export async function showKeys(place, signal, namespace, prefix = "", at = "", a
   const { namespaces } = await network();
   namespace ??= namespaces[0]?.name ?? "default";
   const query = `limit=50&prefix=${prefix}${at && `&at=${at}`}${after && `&after=${after}`}`;
-  const { entries, next, height } = await get(`/v1/state/${namespace}?${query}`, signal);
+  const { entries, next, height, namespace_exists: exists } = await get(`/v1/state/${namespace}?${query}`, signal);
+  const names = new Set([...namespaces.map(({ name }) => name), namespace]);
   const choice = el(
     "select",
     {},
-    namespaces.map(({ name }) => el("option", { selected: name === namespace && "" }, name)),
+    [...names].map((name) => el("option", { selected: name === namespace && "" }, name)),
   );
   const begin = el("input", { maxlength: 1024, autocomplete: "off", spellcheck: "false" });
   begin.value = readable(prefix);
@@ -53,7 +57,8 @@ export async function showKeys(place, signal, namespace, prefix = "", at = "", a
     "Keys",
     el("h1", {}, "Keys"),
     form,
-    keyTable(entries, after || next !== null ? "No keys on this page." : none),
+    !exists && noNamespace(namespace, entries.length > 0),
+    (exists || entries.length > 0) && keyTable(entries, after || next !== null ? "No keys on this page." : none),
     el(
       "p",
       { class: "pages" },
@@ -61,6 +66,17 @@ export async function showKeys(place, signal, namespace, prefix = "", at = "", a
         el("a", { href: `#/keys/${namespace}/${prefix}/${at}/${encodeURIComponent(next)}`, rel: "next" }, "More"),
     ),
     !at && el("p", { class: "quiet" }, `After block ${number(height)}.`),
+  );
+}
+
+/** A namespace that was removed keeps its keys. */
+function noNamespace(namespace, hasKeys) {
+  return el(
+    "p",
+    { class: "alarm" },
+    `There is no namespace '${namespace}'. `,
+    hasKeys && "It was removed, and its keys can no longer be written. ",
+    el("a", { href: "#/members" }, "See the list of namespaces."),
   );
 }
 
@@ -72,53 +88,47 @@ function readable(prefix) {
   }
 }
 
-export async function showKey(place, signal, namespace, key, after) {
+export async function showKey(place, signal, namespace, key, after = "", from = "", until = "") {
   const path = `${namespace}/${key}`;
-  const [now, { entries, next }] = await Promise.all([
+  const [now, page] = await Promise.all([
     value(namespace, key, signal),
     isDropped(key)
       ? { entries: [], next: null }
       : get(`/v1/history/${path}?limit=100${after ? `&after=${after}` : ""}`, signal),
   ]);
-  const name = now?.key ?? entries[0]?.key ?? (isDropped(key) ? decodeURIComponent(key) : undefined);
+  const name = now?.key ?? page.entries[0]?.key ?? (isDropped(key) ? decodeURIComponent(key) : undefined);
   if (name === undefined) {
+    const { namespace_exists: exists } = await get(`/v1/state/${namespace}?limit=1`, signal);
     place(
       "Not found",
-      el("h1", {}, "This key has never been written"),
-      el("p", { class: "quiet" }, `Namespace ${namespace}.`),
+      el("h1", {}, exists ? "This key has never been written" : "Not found"),
+      exists ? el("p", { class: "quiet" }, `Namespace ${namespace}.`) : noNamespace(namespace, false),
     );
     return;
   }
-  const changes = entries.map(({ id, value: held, deleted, version }) => [
-    el("a", { href: to.block(version.height) }, `${number(version.height)}.${version.position}`),
-    deleted ? el("span", { class: "quiet" }, "deleted") : data(held, { longest: 500 }),
-    hash(id, to.transaction(id)),
-  ]);
+  const unreachable = ["Browsers cannot ask for it; ", el("code", {}, "quipu history"), " can."];
+  const [written, sections] = isDropped(key)
+    ? [undefined, section("History", el("p", { class: "quiet" }, unreachable))]
+    : await Promise.all([
+        now && findVersion(path, versionText(now.version), page.entries, signal),
+        historySections(path, page, { after, from, until }, signal),
+      ]);
   place(
     typeof name === "string" ? name : "Key",
     el("p", { class: "quiet over" }, "Key in ", el("a", { href: `#/keys/${namespace}` }, namespace)),
     el("h1", { class: "key" }, data(name)),
     now
       ? [
-          el("pre", { tabindex: 0, class: "value" }, data(now.value, { lines: true })),
+          el("div", { class: "current" }, valueView(now.value)),
           el(
             "p",
-            { class: "quiet" },
-            "Since ",
+            { class: "quiet written" },
+            "Written in ",
             el("a", { href: to.block(now.version.height) }, `block ${number(now.version.height)}`),
+            written?.time && [" at ", wholeTime(written.time), " by ", senderView(written)],
           ),
         ]
       : el("p", { class: "empty" }, isDropped(key) ? "It holds nothing now." : "It holds nothing now: it was deleted."),
-    section(
-      "History",
-      isDropped(key)
-        ? el("p", { class: "quiet" }, "Browsers cannot ask for it; ", el("code", {}, "quipu history"), " can.")
-        : table([["Version"], ["Value", "grow"], ["Transaction"]], changes),
-    ),
-    el(
-      "p",
-      { class: "pages" },
-      next !== null && el("a", { href: `#/key/${path}/${encodeURIComponent(next)}`, rel: "next" }, "Later ones"),
-    ),
+    sections,
   );
 }

@@ -1,7 +1,7 @@
 /** Who takes part: organisations with their members, single members with what they sent, and nodes. */
 
 import { firstKept, get, network, to, watch } from "./api.js";
-import { outcome } from "./blocks.js";
+import { TRANSACTIONS, transactionCells } from "./blocks.js";
 import { data, el, facts, hash, number, plural, row, section, table, wholeHash } from "./dom.js";
 
 export async function showMembers(place) {
@@ -47,22 +47,11 @@ export async function showMembers(place) {
 /** How many of the latest blocks are looked through for what a member has sent. */
 const BACK = 500;
 const LIST = 50;
-const SENT = [["Block", "wide"], ["Transaction"], ["First operation", "grow short"], ["Outcome", "fold"]];
+const SENT = [["Block", "wide"], ...TRANSACTIONS];
 
 function sentRow(transaction) {
-  const {
-    id,
-    height,
-    operations: [{ kind, key }, ...others],
-  } = transaction;
-  const more = others.length > 0 && el("span", { class: "quiet" }, ` and ${plural(others.length, "other")}`);
-  const block = el("a", { href: to.block(height) }, number(height));
-  return row(SENT, [
-    block,
-    hash(id, to.transaction(id)),
-    [`${kind} `, data(key, { longest: 80 }), more],
-    outcome(transaction),
-  ]);
+  const block = el("a", { href: to.block(transaction.height) }, number(transaction.height));
+  return row(SENT, [block, ...transactionCells(transaction)]);
 }
 
 export async function showMember(place, signal, key) {
@@ -75,7 +64,7 @@ export async function showMember(place, signal, key) {
   const [node, organisation] = [nodes.find(is), organisations.find(is)];
   const known = member ?? node ?? organisation;
   const role = member ? "Member" : node ? "Node" : organisation ? "Organisation" : "Unknown key";
-  const sent = table(SENT, []);
+  const sent = table(SENT, [], undefined, "stacked");
   const note = el("p", { class: "quiet" });
   const begin = await firstKept(Math.max(0, Number(height) - BACK), Number(height), signal);
   const rows = sent.querySelector("tbody");

@@ -1,6 +1,7 @@
 /** Finds what somebody has typed: a height, a hash, a transaction, a key of the ledger, a member, a node. */
 
 import { encoded, find, get, isDropped, network, to, value } from "./api.js";
+import { transactionTable } from "./blocks.js";
 import { data, el, hash, number, plural, section, table } from "./dom.js";
 import { keyTable } from "./keys.js";
 
@@ -8,9 +9,28 @@ const MOST = 20;
 
 /** Where to go: to the one thing that is meant, or to a list of what was found. */
 export async function search(text) {
-  const found = await look(text);
+  const [found, { ids, more }] = await Promise.all([look(text), byIdPrefix(text)]);
   const exact = found.filter(({ isExact }) => isExact);
-  return exact.length === 1 ? exact[0].href : `#/search/${encodeURIComponent(text)}`;
+  if (exact.length === 1 && ids.length === 0) return exact[0].href;
+  // A short prefix can match an id by chance, so it leads to the transaction only if it matches nothing else.
+  const isOnlyMatch = ids.length === 1 && !more && found.length === 0 && (await byKeyPrefix(text)).length === 0;
+  return isOnlyMatch ? to.transaction(ids[0]) : `#/search/${encodeURIComponent(text)}`;
+}
+
+/** The ids that begin with `text`, which may also be an id as lists abbreviate it: `5eb0bdee…a27978`. */
+async function byIdPrefix(text, signal) {
+  const [, prefix, suffix = ""] = text.toLowerCase().match(/^([0-9a-f]{4,63})(?:…([0-9a-f]*))?$/) ?? [];
+  if (prefix === undefined) return { ids: [], more: false };
+  const { ids, more } = await get(`/v1/transactions?limit=${MOST}&prefix=${prefix}`, signal);
+  return { ids: ids.filter((id) => id.endsWith(suffix)), more };
+}
+
+/** The first entries of each namespace whose keys begin with `text`. */
+async function byKeyPrefix(text, signal) {
+  const { namespaces } = await network();
+  const begin = ({ name }) =>
+    get(`/v1/state/${name}?limit=${MOST}&prefix=${encodeURIComponent(text)}`, signal).catch(() => ({ entries: [] }));
+  return (await Promise.all(namespaces.map(begin))).flatMap((answer) => answer.entries);
 }
 
 /** Things by name, in parallel. */
@@ -86,14 +106,13 @@ async function byKey(namespace, text, signal) {
 export async function showFound(place, signal, query = "") {
   const text = decodeURIComponent(query);
   document.getElementById("query").value = text;
-  const { namespaces } = await network();
-  const begin = ({ name }) =>
-    get(`/v1/state/${name}?limit=${MOST}&prefix=${encodeURIComponent(text)}`, signal).catch(() => ({ entries: [] }));
-  const [looked, ...keys] = await Promise.all([look(text, signal), ...namespaces.map(begin)]);
-  const found = looked.filter(({ lacks }) => lacks === undefined);
-  const lacking = looked.find(({ lacks }) => lacks !== undefined);
-  const entries = keys.flatMap((answer) => answer.entries);
-  const count = found.length + entries.length;
+  const [looked, entries, { ids, more }] = await Promise.all(
+    [look, byKeyPrefix, byIdPrefix].map((lookUp) => lookUp(text, signal)),
+  );
+  const fetched = (await Promise.all(ids.map((id) => orLacking(get(`/v1/transactions/${id}`, signal))))).flat();
+  const [found, transactions] = [looked, fetched].map((list) => list.filter(({ lacks }) => lacks === undefined));
+  const lacking = [...looked, ...fetched].find(({ lacks }) => lacks !== undefined);
+  const count = found.length + entries.length + transactions.length;
   place(
     `Search for ${text}`,
     el("p", { class: "quiet over" }, count === 0 ? "Nothing found for" : `${plural(count, "result")} for`),
@@ -106,6 +125,8 @@ export async function showFound(place, signal, query = "") {
         found.map(({ what, name, href }) => [what, el("a", { href }, name)]),
       ),
     entries.length > 0 && section("Keys that begin so", keyTable(entries)),
+    transactions.length > 0 && section("Transactions whose id begins so", transactionTable(transactions)),
+    more && el("p", { class: "quiet" }, "More ids begin with these digits. Type further digits to narrow the search."),
   );
 }
 
@@ -115,7 +136,7 @@ const advice = () =>
     { class: "advice" },
     [
       "a block by its height or hash",
-      "a transaction by its id, all 64 digits",
+      "a transaction by its id, or by at least its first 4 digits",
       "a key by its name or how it begins",
       "a member, node or organisation by name or key",
     ].map((way) => el("li", {}, `Find ${way}.`)),

@@ -4,12 +4,15 @@ import { bytes, get, to, url } from "./api.js";
 import { outcome, verdict } from "./blocks.js";
 import { data, el, facts, number, plural, section, wholeHash, wholeTime } from "./dom.js";
 import { blockHash, climb, fromHex, idOf, isSigned } from "./proof.js";
+import { conditionView, operationSummary, senderView } from "./provenance.js";
 import { readHeader, readSigned, same } from "./signed.js";
+import { valueView } from "./value.js";
 
 export async function showTransaction(place, signal, address) {
   const id = address.toLowerCase();
   const transaction = await get(`/v1/transactions/${id}`, signal);
-  const { height, position, sender, member, memo, operations } = transaction;
+  const { height, position, sender, member, memo, operations, failed_operation: failed } = transaction;
+  const items = operations.map((one, index) => operation(one, String(index) === failed));
   const proof = el("section", {}, el("h2", {}, "Proof"), el("p", { class: "quiet" }, "This browser is checking."));
   place(
     `Transaction ${id.slice(0, 8)}`,
@@ -22,19 +25,22 @@ export async function showTransaction(place, signal, address) {
       el("a", { href: to.block(height) }, `block ${number(height)}`),
       `, position ${number(position)}`,
     ),
+    failed &&
+      el(
+        "p",
+        { class: "alarm" },
+        `Nothing was written, because operation ${failed} failed: `,
+        operationSummary(operations[failed]),
+      ),
     section(
       operations.length > 1 && `${operations.length} operations`,
-      el("ol", { class: "operations" }, operations.map(operation)),
+      el("ol", { class: "operations", start: 0 }, items),
     ),
     facts(
       ["Id", wholeHash(id)],
-      [
-        "Sender",
-        [
-          member && [el("a", { href: to.member(sender) }, data(member)), " "],
-          wholeHash(sender, member ? undefined : to.member(sender)),
-        ],
-      ],
+      ["Time", wholeTime(transaction.time)],
+      ["Sender", member ? senderView(transaction) : "not a member at that height"],
+      ["Sender’s key", wholeHash(sender, member ? undefined : to.member(sender))],
       ["Signature", wholeHash(transaction.signature)],
       ["Memo", memo === "" ? null : data(memo, { lines: true })],
       ["Expires", wholeTime(transaction.expires_at)],
@@ -50,28 +56,21 @@ export async function showTransaction(place, signal, address) {
   proof.replaceChildren(...(await check(id, transaction, signal)));
 }
 
-const WORDS = { put: "put", delete: "delete", require: "only if" };
-
-function operation({ kind, namespace, key, value, condition }) {
-  const wanted = typeof condition === "string" ? [condition, null] : Object.entries(condition ?? {})[0];
+function operation({ kind, namespace, key, value, condition }, isFailed) {
   return el(
     "li",
-    {},
+    { class: isFailed && "failed" },
     el(
       "div",
       { class: "what" },
-      el("span", { class: `kind ${kind}` }, WORDS[kind] ?? kind),
+      el("span", { class: `kind ${kind}` }, kind),
       el("span", { class: "quiet" }, `${namespace} / `),
       el("a", { href: to.key(namespace, key) }, data(key)),
+      isFailed && el("strong", { class: "verdict bad" }, "failed"),
     ),
-    kind === "put" && el("pre", { tabindex: 0 }, data(value, { lines: true })),
-    kind === "require" && el("p", { class: "condition" }, conditionText(wanted)),
+    kind === "put" && valueView(value),
+    kind === "require" && el("p", { class: "condition" }, conditionView(condition)),
   );
-}
-
-function conditionText([kind, wanted]) {
-  if (kind === "version") return `has version ${wanted.height}.${wanted.position}`;
-  return kind === "value" ? ["is ", data(wanted)] : `is ${kind}`;
 }
 
 /** From the signed bytes to the hash of the block, each step with what it gave. */
@@ -99,7 +98,8 @@ async function check(id, transaction, signal) {
     [blockHash(header) === named && block.hash === named, "The hash of that header is the hash of the block."],
   ];
   const isTrue = checks.every(([holds]) => holds !== false);
-  const open = [isOwn === null && "the signature", "what came of it", "the sender's name", "who has signed the block"];
+  const reported = ["what came of it", "its time", "the sender's name and organisation", "who has signed the block"];
+  const open = [isOwn === null && "the signature", ...reported];
   return [
     el("h2", {}, "Proof"),
     el(

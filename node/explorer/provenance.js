@@ -1,0 +1,81 @@
+/** Who sent a transaction and what it did, as lists, histories and transaction pages show it. */
+
+import { to } from "./api.js";
+import { data, el, hash, number } from "./dom.js";
+
+/**
+ * An operation as the HTTP API gives it. Lists omit the condition, and histories omit its value.
+ * @typedef {string | {hex: string}} Bytes
+ * @typedef {{height: string, position: string}} Version
+ * @typedef {"absent" | "present" | {version?: Version, value?: Bytes | null}} Condition
+ * @typedef {{kind: string, namespace: string, key: Bytes, condition?: Condition}} Operation
+ * @typedef {{sender: string | null, member: string | null, organisation: string | null}} Sender
+ */
+
+/** Characters of a key or of a condition's value in a summary. */
+const MAX_LENGTH = 60;
+
+/** @type {(version: Version) => string} */
+export const versionText = ({ height, position }) => `${height}.${position}`;
+
+/**
+ * The member's name and organisation at the transaction's height, or the key of a sender that was no member.
+ * @param {Sender} transaction
+ * @returns {HTMLElement}
+ */
+export function senderView({ sender, member, organisation }) {
+  if (!sender) return el("span", { class: "quiet", title: "This node has pruned the block." }, "unknown");
+  return el(
+    "span",
+    { class: "sender" },
+    el("a", { href: to.member(sender) }, member ? data(member) : hash(sender)),
+    organisation && el("span", { class: "quiet" }, " of ", data(organisation)),
+  );
+}
+
+/**
+ * What a `require` operation demands of its key, such as "is absent".
+ * @param {Condition} condition
+ * @param {number} longest Characters of a value to show.
+ * @returns {(string | HTMLElement)[]}
+ */
+export function conditionView(condition, longest = Infinity) {
+  if (typeof condition === "string") return [`is ${condition}`];
+  if (condition.version) return [`has version ${versionText(condition.version)}`];
+  const { value } = condition;
+  return value === undefined || value === null ? ["has a given value"] : ["is ", data(value, { longest })];
+}
+
+/**
+ * One operation on a line, without the value that it writes.
+ * @param {Operation} operation
+ * @param {boolean} isFailed
+ * @returns {HTMLElement}
+ */
+export function operationSummary({ kind, namespace, key, condition }, isFailed = false) {
+  return el(
+    "span",
+    { class: isFailed ? "operation failed" : "operation" },
+    el("span", { class: "verb" }, kind),
+    " ",
+    namespace !== "default" && el("span", { class: "quiet" }, `${namespace} / `),
+    el("a", { href: to.key(namespace, key) }, data(key, { longest: MAX_LENGTH })),
+    condition && [" ", conditionView(condition, MAX_LENGTH)],
+  );
+}
+
+/**
+ * The first operations of a transaction, and the number of the others.
+ * @param {Operation[]} first
+ * @param {number} count All operations of the transaction.
+ * @param {string | null} failed Index of the operation that failed.
+ * @returns {HTMLElement}
+ */
+export function operationList(first, count, failed = null) {
+  return el(
+    "div",
+    { class: "operation-list" },
+    first.map((operation, index) => operationSummary(operation, String(index) === failed)),
+    count > first.length && el("span", { class: "quiet" }, `and ${number(count - first.length)} more`),
+  );
+}
