@@ -137,13 +137,8 @@ export async function showBlock(place, signal, name) {
 /** The nodes that signed the first certificate that covers a block. */
 function signers({ height, certified_by: certificate }) {
   if (!certificate) return el("span", { class: "quiet" }, "no certificate covers this block yet");
-  const signer = ({ slot, node, organisation }) =>
-    el(
-      "li",
-      {},
-      node ? data(node) : `slot ${slot}`,
-      organisation && el("span", { class: "quiet" }, " of ", data(organisation)),
-    );
+  const signer = ({ node, organisation }) =>
+    el("li", {}, data(node), el("span", { class: "quiet" }, " of ", data(organisation)));
   const certified = el("a", { href: to.block(certificate.height) }, `block ${number(certificate.height)}`);
   return [
     el("ul", { class: "signers" }, certificate.signers.map(signer)),

@@ -15,10 +15,7 @@ function filled(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (value !== undefined && value !== null && value !== false) element.setAttribute(name, value);
   }
-  // One at a time: a large value can have more children than a call can have arguments.
-  for (const child of children.flat(3)) {
-    if (child !== null && child !== undefined && child !== false) element.append(child);
-  }
+  element.append(...children.flat(3).filter((child) => child !== null && child !== undefined && child !== false));
   return element;
 }
 
@@ -34,20 +31,34 @@ export function data(value, { lines = false, longest = Infinity } = {}) {
   return el("bdi", { class: "data" }, visible(cut(value, longest), lines));
 }
 
+/** Marks that one rendering may create. A value can hold 260,000 invisible characters, too many to lay out as marks. */
+const MAX_MARKS = 2000;
+let marks = 0;
+
 /**
- * Text in which each invisible character is replaced by a mark with its code point.
+ * Text in which each invisible character is replaced by its code point: as a mark, or in brackets beyond `MAX_MARKS`.
  * @param {string} text
  * @param {boolean} lines Whether to keep line breaks and tabs.
  * @returns {(string | HTMLElement)[]}
  */
 export function visible(text, lines = false) {
-  const parts = text.split(UNSEEN);
-  return parts.flatMap((part, index) => (index % 2 === 0 ? part : [...part].map((letter) => unseen(letter, lines))));
+  const parts = [""];
+  for (const [index, part] of text.split(UNSEEN).entries()) {
+    for (const piece of index % 2 === 0 ? [part] : [...part].map((letter) => unseen(letter, lines))) {
+      if (typeof piece === "string") parts[parts.length - 1] += piece;
+      else parts.push(piece, "");
+    }
+  }
+  return parts.filter((part) => part !== "");
 }
 
 function unseen(letter, lines) {
   if (lines && (letter === "\n" || letter === "\t")) return letter;
-  return el("span", { class: "mark" }, `U+${letter.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`);
+  const name = `U+${letter.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`;
+  if (marks === MAX_MARKS) return `[${name}]`;
+  if (marks === 0) queueMicrotask(() => (marks = 0));
+  marks += 1;
+  return el("span", { class: "mark" }, name);
 }
 
 /** For the title of the page, which is text alone. */

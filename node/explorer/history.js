@@ -17,7 +17,7 @@ import { operationList, senderView, versionText } from "./provenance.js";
  * }} Entry
  */
 
-const COLUMNS = [["Version"], ["Value", "grow short"], ["Time"], ["Sender"], ["Transaction", "with-operations"], [""]];
+const COLUMNS = [["Version"], ["Value", "grow short preview"], ["Time"], ["Sender"], ["Transaction"], [""]];
 const MAX_POSITION = 2 ** 32 - 1;
 
 /**

@@ -34,16 +34,16 @@ export function senderView({ sender, member, organisation }) {
 }
 
 /**
- * What a `require` operation demands of its key, such as "is absent".
+ * What a `require` operation demands of its key, such as "be absent".
  * @param {Condition} condition
  * @param {number} longest Characters of a value to show.
  * @returns {(string | HTMLElement)[]}
  */
 export function conditionView(condition, longest = Infinity) {
-  if (typeof condition === "string") return [`is ${condition}`];
-  if (condition.version) return [`has version ${versionText(condition.version)}`];
+  if (typeof condition === "string") return [`be ${condition}`];
+  if (condition.version) return [`have version ${versionText(condition.version)}`];
   const { value } = condition;
-  return value === undefined || value === null ? ["has a given value"] : ["is ", data(value, { longest })];
+  return value === undefined || value === null ? ["have a given value"] : ["have the value ", data(value, { longest })];
 }
 
 /**
@@ -60,7 +60,7 @@ export function operationSummary({ kind, namespace, key, condition }, isFailed =
     " ",
     namespace !== "default" && el("span", { class: "quiet" }, `${namespace} / `),
     el("a", { href: to.key(namespace, key) }, data(key, { longest: MAX_LENGTH })),
-    condition && [" ", conditionView(condition, MAX_LENGTH)],
+    condition && [" to ", conditionView(condition, MAX_LENGTH)],
   );
 }
 

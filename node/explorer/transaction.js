@@ -34,7 +34,7 @@ export async function showTransaction(place, signal, address) {
       ),
     section(
       operations.length > 1 && `${operations.length} operations`,
-      el("ol", { class: "operations", start: 0 }, items),
+      el("ol", { class: "operations" }, items),
     ),
     facts(
       ["Id", wholeHash(id)],
@@ -69,7 +69,7 @@ function operation({ kind, namespace, key, value, condition }, isFailed) {
       isFailed && el("strong", { class: "verdict bad" }, "failed"),
     ),
     kind === "put" && valueView(value),
-    kind === "require" && el("p", { class: "condition" }, conditionView(condition)),
+    kind === "require" && el("p", { class: "condition" }, "must ", conditionView(condition)),
   );
 }
 

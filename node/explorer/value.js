@@ -26,6 +26,7 @@ export function valueView(value) {
   toggle.addEventListener("click", () => {
     const isFormatted = pre.contains(formatted);
     pre.replaceChildren(isFormatted ? raw() : formatted);
+    pre.classList.toggle("raw", isFormatted);
     toggle.textContent = isFormatted ? "Show formatted" : "Show raw";
   });
   pre.append(formatted);

@@ -72,6 +72,17 @@ test("a history shows the time, the sender and the operations of each version", 
   assert.deepEqual(await texts("tbody tr:first-child .operation"), ["put order", `put ${MARKUP}`]);
 });
 
+test("a history shows senders that were no members, and versions whose block was pruned", async () => {
+  const json = await api("history/default/order");
+  const unknown = { member: null, organisation: null };
+  Object.assign(json.entries[0], unknown, { time: null, sender: null, operations: null, operation_count: null });
+  const { sender } = Object.assign(json.entries[1], unknown);
+  await page.route("**/v1/history/**", (route) => route.fulfill({ json }), { times: 1 });
+  await visit("/key/default/order/");
+  assert.deepEqual((await texts("tbody tr:first-child td")).slice(2, 4), ["pruned", "unknown"]);
+  assert.equal((await texts("tbody .sender"))[0], `${sender.slice(0, 8)}…${sender.slice(-6)}`);
+});
+
 test("any two versions can be compared, also from different pages", async () => {
   await visit("/key/default/order");
   assert.deepEqual([await texts("del"), await texts("ins")], [[], ["ff 01"]]);
@@ -82,9 +93,19 @@ test("any two versions can be compared, also from different pages", async () => 
   assert.deepEqual([(await texts("del")).length, await texts("ins")], [4, []]);
   assert(page.url().endsWith(`/order//${version(versions[0])}/${version(versions[2])}`), page.url());
 
-  // The page after the deletion lists only the last version.
-  await visit(`/key/default/order/${version(versions[2])}/${version(versions[0])}`);
+  // With pages of three versions, the selected version is carried to the page that lists only the last one.
+  const shorten = (route) => route.continue({ url: route.request().url().replace("limit=100", "limit=3") });
+  await page.route("**/v1/history/**", shorten);
+  await page.reload();
+  await page.getByRole("link", { name: "Later ones" }).click();
+  await page.getByRole("link", { name: "Oldest" }).waitFor();
+  await page.unroute("**/v1/history/**");
   assert.match((await texts("del"))[0], /^7b 22 61/);
+  assert.deepEqual(await texts("[name=from] option"), [
+    version(versions[0]),
+    `${version(versions[2])} (deleted)`,
+    version(versions[3]),
+  ]);
   await visit("/key/default/order//1.7");
   assert.deepEqual(await texts(".alarm"), ["This key has no version 1.7."]);
 });
@@ -98,9 +119,16 @@ test("a transaction shows its time, its sender, and JSON both formatted and raw"
   assert.deepEqual(await texts("pre"), [order("9007199254740993").replace("\u202E", "U+202E")]);
 });
 
+test("only so many invisible characters become elements, and none is dropped", async () => {
+  await client.submit(put("zeros", "\0".repeat(3000)));
+  await visit("/key/default/zeros");
+  assert((await page.locator(".mark").count()) <= 2000);
+  assert.equal((await texts("pre"))[0].match(/U\+0000/g).length, 3000);
+});
+
 test("the operation that failed is marked and named", async () => {
   await visit(`/transaction/${failed.id}`);
-  assert.match((await texts(".alarm"))[0], /operation 1 failed: require <img src=x> is absent$/);
+  assert.match((await texts(".alarm"))[0], /operation 1 failed: require <img src=x> to be absent$/);
   assert.deepEqual(await texts(".operations .failed a"), [MARKUP]);
   await visit(`/block/${failed.height}`);
   assert.deepEqual(await texts(".operation-list > *"), ["require order", `require ${MARKUP}`, "put a", "and 1 more"]);
