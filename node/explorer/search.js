@@ -86,7 +86,7 @@ async function byHash(hex, signal) {
 
 async function byHeight(height, signal) {
   const block = await find(`/v1/blocks/${height}`, signal);
-  return block ? [{ what: "block", name: number(height), href: to.block(height), isExact: true }] : [];
+  return block ? [{ what: "block", name: number(height), href: to.block(block.height), isExact: true }] : [];
 }
 
 /** `NAMESPACE/KEY` is understood, too. A key that was deleted has a history still. */

@@ -122,7 +122,7 @@ test("a transaction shows its time, its sender, and JSON both formatted and raw"
 test("only so many invisible characters become elements, and none is dropped", async () => {
   await client.submit(put("zeros", "\0".repeat(3000)));
   await visit("/key/default/zeros");
-  assert((await page.locator(".mark").count()) <= 2000);
+  assert((await page.locator("pre .mark").count()) <= 2000);
   assert.equal((await texts("pre"))[0].match(/U\+0000/g).length, 3000);
 });
 
