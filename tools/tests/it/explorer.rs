@@ -1,5 +1,7 @@
 //! A headless browser checks every page of the explorer on a live network. Outside the quick tier it also saves
 //! screenshots to `target/tmp/explorer`; they are for people to look at, and no assertion reads them.
+//!
+//! The same run of `node --test` includes the unit tests of the explorer's JSON formatting and diff.
 
 use std::path::Path;
 
