@@ -28,14 +28,37 @@ export function data(value, { lines = false, longest = Infinity } = {}) {
   if (typeof value !== "string")
     return el("bdi", { class: "data hex" }, el("span", { class: "mark" }, "hex"), cut(value.hex, longest));
   if (value === "") return el("span", { class: "quiet" }, "empty");
-  const parts = cut(value, longest).split(UNSEEN);
-  const shown = parts.map((part, index) => (index % 2 === 0 ? part : [...part].map((letter) => unseen(letter, lines))));
-  return el("bdi", { class: "data" }, shown);
+  return el("bdi", { class: "data" }, visible(cut(value, longest), lines));
+}
+
+/** Marks that one rendering may create. A value can hold 260,000 invisible characters, too many to lay out as marks. */
+const MAX_MARKS = 2000;
+let marks = 0;
+
+/**
+ * Text in which each invisible character is replaced by its code point: as a mark, or in brackets beyond `MAX_MARKS`.
+ * @param {string} text
+ * @param {boolean} lines Whether to keep line breaks and tabs.
+ * @returns {(string | HTMLElement)[]}
+ */
+export function visible(text, lines = false) {
+  const parts = [""];
+  for (const [index, part] of text.split(UNSEEN).entries()) {
+    for (const piece of index % 2 === 0 ? [part] : [...part].map((letter) => unseen(letter, lines))) {
+      if (typeof piece === "string") parts[parts.length - 1] += piece;
+      else parts.push(piece, "");
+    }
+  }
+  return parts.filter((part) => part !== "");
 }
 
 function unseen(letter, lines) {
   if (lines && (letter === "\n" || letter === "\t")) return letter;
-  return el("span", { class: "mark" }, `U+${letter.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`);
+  const name = `U+${letter.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`;
+  if (marks === MAX_MARKS) return `[${name}]`;
+  if (marks === 0) queueMicrotask(() => (marks = 0));
+  marks += 1;
+  return el("span", { class: "mark" }, name);
 }
 
 /** For the title of the page, which is text alone. */
@@ -102,7 +125,7 @@ export function facts(...pairs) {
 }
 
 /** `columns`: [heading, class]; `rows`: lists of cells, or rows that were made by `row`. */
-export function table(columns, rows, empty) {
+export function table(columns, rows, empty, layout) {
   if (rows.length === 0 && empty) return el("p", { class: "empty" }, empty);
   const heads = columns.map(([heading, kind]) => el("th", { scope: "col", class: kind }, heading));
   const body = el(
@@ -110,7 +133,7 @@ export function table(columns, rows, empty) {
     {},
     rows.map((cells) => (cells instanceof Element ? cells : row(columns, cells))),
   );
-  return el("div", { class: "scroll" }, el("table", {}, el("thead", {}, el("tr", {}, heads)), body));
+  return el("div", { class: "scroll" }, el("table", { class: layout }, el("thead", {}, el("tr", {}, heads)), body));
 }
 
 export function row(columns, cells) {
