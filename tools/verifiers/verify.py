@@ -33,7 +33,11 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 
-class Wrong(Exception):
+class Error(Exception):
+    """The base class of `Wrong`, and of every exception of the Python client, which is built on this file."""
+
+
+class Wrong(Error):
     """What is checked is not what it claims to be; the text says why."""
 
 

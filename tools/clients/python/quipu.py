@@ -1,4 +1,4 @@
-"""A client of Quipu networks: keys, signed transactions, reads, events, and receipts that are verified offline.
+"""A client of Quipu networks: keys, signed transactions, reads, events, and proofs that are verified offline.
 
     client = quipu.Client("http://127.0.0.1:27500", key=quipu.read_key("net/client.key"))
     done = client.submit(quipu.put("greeting", "hello"))
@@ -9,30 +9,41 @@ It speaks to the HTTP interface of a node, or of several nodes of one network: w
 asked. Answers are the JSON of that interface, in which heights, counts and times are strings. Keys, values and memos
 may be given as `str` or `bytes`, and come back as `str` where they are UTF-8, else as `bytes`.
 
-This is one module. It needs Python 3.11, `pip install blake3 cryptography`, and beside it `verify.py`, which has the
-bytes and the rules of the ledger. (Here that is a link to `tools/verifiers/verify.py`; copy both files to take them
-elsewhere.)
+It needs Python 3.11, blake3, cryptography, and `verify.py`, which has the encoding and the rules of the ledger.
+`pip install` turns the two files into the package `quipu`. They also work if you copy both into a project, so this
+file must not import any other file of the repository.
 """
 
 import contextlib
+import copy
+import functools
 import http.client
 import json
+import numbers
 import os
 import re
 import secrets
 import socket
 import ssl
+import threading
 import time
 import urllib.error
 import urllib.parse
 import urllib.request
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, NamedTuple
 
-import verify
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from verify import Wrong  # what `verify_receipt` raises: the text says why
+
+if "__path__" in globals():  # installed as quipu/__init__.py
+    from . import verify
+else:
+    import verify
+
+Error = verify.Error  # the base class of all exceptions below
+Wrong = verify.Wrong  # what `verify_receipt` and `verify_proof` raise: the text says why
 
 LONGEST_ANSWER = 2**26  # bytes; nodes send less
 LONGEST_EVENT = 2**22
@@ -41,9 +52,20 @@ CONNECT_TIMEOUT = 5  # seconds for each address of a node
 PROBE_TIMEOUT = 2  # seconds that `Client.sign` waits for a node to report the network's lifetime limit
 KEEP_ALIVE = 15  # seconds between the messages of a quiet event stream
 LIFETIME = 60  # seconds
+_LONGEST_GENESIS = 2**24  # bytes
+_LARGEST_WINDOW = 1024  # transactions in flight; each takes a thread and a connection
+_GIVE_UP_AFTER = 8  # consecutive transactions of `Client.submit_many` that ran out of time
 
 
-class Refused(Exception):
+class InvalidType(Error, TypeError):
+    """An argument has the wrong type."""
+
+
+class InvalidValue(Error, ValueError):
+    """An argument has the right type, but cannot be used."""
+
+
+class Refused(Error):
     """A node has refused a request. `code` is stable; `status` is that of HTTP; the text says what to do."""
 
     def __init__(self, status, problem):
@@ -56,15 +78,26 @@ class Busy(Refused, ConnectionError):
     """It has too much to do, or cannot serve or prove it yet: the request may be made again."""
 
 
-class Failed(Exception):
-    """A transaction stands in the chain and had no effect. `result` says where, and its `reason`."""
+class Failed(Error):
+    """A transaction stands in the chain and had no effect. `result` says where, and its `reason`.
 
-    def __init__(self, result):
+    `failed_operation` is the index of the operation that failed, and `operation` is that operation. Both are None if
+    the transaction failed as a whole, or if the node is too old to report the index."""
+
+    def __init__(self, result, operations=()):
         self.result = result
-        super().__init__(f"transaction {result['id']} had no effect: {result['reason']}")
+        index = str(result.get("failed_operation"))
+        self.failed_operation = int(index) if re.fullmatch("[0-9]{1,4}", index) else None
+        self.operation = dict(enumerate(operations)).get(self.failed_operation)
+        where = "" if self.operation is None else f" at operation {index} ({_describe(self.operation)})"
+        super().__init__(f"transaction {result['id']} had no effect: {result['reason']}{where}")
 
 
-class Unsettled(Exception):
+class NotSent(Error):
+    """`Client.submit_many` gave up before it reached this transaction. It is safe to submit it again."""
+
+
+class Unsettled(Error):
     """What becomes of a transaction is not known yet. To send the same bytes, `signed`, again is safe."""
 
     def __init__(self, signed):
@@ -72,15 +105,92 @@ class Unsettled(Exception):
         super().__init__("the fate of the transaction is not known yet; send the same signed bytes again")
 
 
-class CutOff(ConnectionError):
+class Unreachable(Error):
+    """No node answered. The exception is also an instance of the underlying error's class, such as `URLError`."""
+
+
+class CutOff(Unreachable, ConnectionError):
     """A response is incomplete. The client treats this like any other broken connection."""
 
     def __init__(self, url: str) -> None:
         super().__init__(f"the answer from {url} is cut off, or is not from a Quipu node")
 
 
-class TooLong(ValueError):
+class BadResponse(Error, ValueError):
+    """A response does not fit its request."""
+
+
+class TooLong(BadResponse):
     """A response is longer than any that a node sends."""
+
+
+@functools.cache
+def _unreachable_class(cause: type) -> type:
+    class NoResponse(Unreachable, cause):
+        def __str__(self) -> str:
+            return f"no response from {', '.join(self._nodes)}: {self._cause}"
+
+        def __reduce__(self) -> tuple[Any, ...]:  # pickle cannot find this class by its name
+            return _as_error, (self._cause, self._nodes)
+
+    NoResponse.__name__ = NoResponse.__qualname__ = "Unreachable"
+    return NoResponse
+
+
+def _as_error(cause: Exception, nodes: list[str]) -> Error:
+    """Turns a transport error into an `Unreachable` that `except` clauses for the original class still catch."""
+    if isinstance(cause, Error):
+        return cause
+    error = _unreachable_class(type(cause))(*cause.args)
+    vars(error).update(vars(cause), _cause=cause, _nodes=list(nodes))
+    error.__cause__ = cause
+    return error
+
+
+def _wrong_type(what: str, expected: str, value: object) -> InvalidType:
+    return InvalidType(f"{what} must be {expected}, not {type(value).__name__}")
+
+
+def _checked_seconds(seconds: float | None, what: str) -> float | None:
+    if seconds is not None and not isinstance(seconds, numbers.Real):
+        raise _wrong_type(what, "a number of seconds", seconds)
+    if seconds is not None and not abs(seconds) < 2**40:  # also true for NaN
+        raise InvalidValue(f"{what} must be a number of seconds below 2**40, not {seconds}")
+    return seconds
+
+
+def _checked_height(height: int | str | None, what: str) -> int | str | None:
+    if height is None or type(height) in (int, str) or str(height).isdigit():
+        return height
+    raise _wrong_type(what, 'a height, such as 7 or result["height"]', height)
+
+
+def _checked_path(path: Any, what: str) -> Any:
+    if not isinstance(path, str | bytes | os.PathLike | int):
+        raise _wrong_type(what, "the path of a file", path)
+    return path
+
+
+def _checked_signer(key: Any) -> Any:
+    # Not `isinstance`: the key may be an adapter for a hardware module.
+    if not hasattr(key, "public_key"):
+        raise _wrong_type("a signing key", "the result of read_key(FILE) or generate_key()", key)
+    return key
+
+
+def _checked_bytes(data: bytes, what: str, source: str) -> bytes:
+    if not isinstance(data, bytes | bytearray | memoryview):
+        raise _wrong_type(what, f"the bytes from {source}", data)
+    return bytes(data)
+
+
+def _from_hex(digits: str, what: str) -> bytes:
+    if not isinstance(digits, str):
+        raise _wrong_type(what, "a str of 64 hex digits", digits)
+    with contextlib.suppress(ValueError):
+        if len(data := bytes.fromhex(digits)) == 32:
+            return data
+    raise InvalidValue(f"{what} must have 64 hex digits, but is {digits[:80]!r}")
 
 
 # --- Keys -----------------------------------------------------------------------------------------------------------
@@ -94,23 +204,28 @@ def write_key(path, key):
     """A new file that only its owner can read, as `quipu key generate` makes one. For one under a passphrase, run
     `quipu key generate --encrypt`: what `cryptography` derives from a passphrase is soon guessed."""
     plain = serialization.NoEncryption()
-    pem = key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, plain)
+    pem = _checked_signer(key).private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, plain)
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.write(pem)
 
 
 def read_key(path, passphrase=None):
     """The key in a file of `quipu key generate`, or of openssl."""
-    with open(path, "rb") as file:
+    with open(_checked_path(path, "a key file"), "rb") as file:
         # The group may read it, as in a secret that Kubernetes mounts.
         if os.name == "posix" and os.fstat(file.fileno()).st_mode & 0o037:
             raise PermissionError(f"others than its owner have access to {path}; run: chmod 600 {path}")
         pem = file.read(2**14)
     if b"BEGIN OPENSSH PRIVATE KEY" in pem:
-        raise ValueError(f"{path} is in OpenSSH format, not PKCS#8; create a key with: quipu key generate FILE")
-    key = serialization.load_pem_private_key(pem, as_bytes(passphrase, "a passphrase") if passphrase else None)
+        raise InvalidValue(f"{path} is in OpenSSH format, not PKCS#8; create a key with: quipu key generate FILE")
+    password = as_bytes(passphrase, "a passphrase") if passphrase else None
+    try:
+        key = serialization.load_pem_private_key(pem, password)
+    except (TypeError, ValueError) as error:  # a TypeError means that the passphrase is missing or not needed
+        kind = InvalidType if isinstance(error, TypeError) else InvalidValue
+        raise kind(f"cannot read the key in {path}: {error}") from error
     if not isinstance(key, Ed25519PrivateKey):
-        raise ValueError(f"{path} has a key of another kind than Ed25519")
+        raise InvalidValue(f"{path} has a key of another kind than Ed25519")
     return key
 
 
@@ -120,7 +235,7 @@ def public_key(key):
 
 
 def public_bytes(key):
-    return key.public_key().public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)
+    return _checked_signer(key).public_key().public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)
 
 
 # --- Transactions ---------------------------------------------------------------------------------------------------
@@ -135,12 +250,23 @@ def as_bytes(data: str | bytes, what: str = "a key") -> bytes:
     with contextlib.suppress(TypeError), memoryview(data) as buffer:
         if buffer.ndim > 0:  # a NumPy number is a buffer too
             return buffer.tobytes()
-    raise TypeError(f"{what} must be str or bytes, not {type(data).__name__}; use str(), json.dumps() or bytes()")
+    raise InvalidType(f"{what} must be str or bytes, not {type(data).__name__}; use str(), json.dumps() or bytes()")
+
+
+def _as_count(number: int | str, what: str) -> int:
+    try:
+        if int(number) >= 0:
+            return int(number)
+    except TypeError:
+        raise _wrong_type(what, "int or str", number) from None
+    except (ValueError, OverflowError):
+        pass
+    raise InvalidValue(f"{what} must be a whole number from 0, not {number!r}")
 
 
 def checked_namespace(namespace: str) -> str:
     if not isinstance(namespace, str):
-        raise TypeError(f"a namespace must be str, not {type(namespace).__name__}")
+        raise InvalidType(f"a namespace must be str, not {type(namespace).__name__}")
     return namespace
 
 
@@ -161,34 +287,165 @@ def require(key, condition, namespace="default"):
         case {"value": value} if len(condition) == 1:
             encoded = "value", as_bytes(value, "a value")
         case {"version": {"height": height, "position": position}} if len(condition) == 1:
-            encoded = "version", (int(height), int(position))
+            encoded = "version", (_as_count(height, "a version's height"), _as_count(position, "a version's position"))
         case _:
-            raise ValueError('a condition must be "absent", "present", {"value": ...} or {"version": entry["version"]}')
+            raise InvalidValue('a condition must be "absent", "present", {"value": ...} or {"version": entry["version"]}')
     return "require", (checked_namespace(namespace), as_bytes(key), encoded)
+
+
+def _is_operation(item: object) -> bool:
+    match item:
+        case ["put", [str(), _, _]] | ["delete", [str(), _]] | ["require", [str(), _, [str(), _]]]:
+            return True
+    return False
+
+
+def _is_collection(item: object) -> bool:
+    return isinstance(item, Iterable) and not isinstance(item, str | bytes | bytearray | Mapping)
+
+
+def _flattened(arguments: Iterable[Any]) -> list[Any]:
+    """The operations in `arguments`, each of which is an operation or an iterable of operations."""
+    operations = []
+    for argument in arguments:
+        operations += argument if _is_collection(argument) and not _is_operation(argument) else [argument]
+    for index, operation in enumerate(operations):
+        if not _is_operation(operation):
+            raise _wrong_type(f"operation {index}", "the result of put(), delete() or require()", operation)
+    return operations
+
+
+def _describe(operation: Any) -> str:
+    """Names an operation without its value, which may be long or confidential."""
+    kind, (namespace, key, *rest) = operation
+    text = f"{kind} {_as_data(key)!r} in {namespace}"
+    if kind != "require":
+        return text
+    condition, wanted = rest[0]
+    return f"{text}: version {wanted[0]}.{wanted[1]}" if condition == "version" else f"{text}: {condition}"
+
+
+def _as_data(data: bytes) -> str | bytes:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data
 
 
 def sign(network, key, operations, *, memo=b"", expires_at, nonce=None):
     """The bytes of a signed transaction. `network` is the id of the network; `expires_at` are ms since 1970."""
     nonce = secrets.token_bytes(16) if nonce is None else as_bytes(nonce, "a nonce")
     sender = public_bytes(key)
-    fields = 1, bytes.fromhex(network), sender, nonce, expires_at, list(operations), as_bytes(memo, "a memo")
+    network, expires_at = _from_hex(network, "a network id"), _as_count(expires_at, "expires_at")
+    fields = 1, network, sender, nonce, expires_at, _flattened([operations]), as_bytes(memo, "a memo")
     body = verify.encode(verify.TransactionBody, fields)
-    verify.decode(verify.TransactionBody, body, 262_144 - 64)  # a node would refuse what is beyond the limits
+    with verify.about("a node would refuse this transaction"):
+        verify.decode(verify.TransactionBody, body, 262_144 - 64)
     return body + key.sign(verify.H("transaction", body))
 
 
 def transaction_id(signed):
-    return verify.H("transaction", signed[:-64]).hex()
+    return verify.H("transaction", _checked_bytes(signed, "a signed transaction", "sign()")[:-64]).hex()
+
+
+def _operations_of(signed: bytes) -> list[Any]:
+    with contextlib.suppress(Wrong):  # a newer node may accept an encoding that this client cannot read
+        return verify.decode(verify.TransactionBody, bytes(signed[:-64])).operations
+    return []
+
+
+# --- Receipts and state proofs --------------------------------------------------------------------------------------
 
 
 def verify_receipt(receipt, genesis, trust=None):
     """What a receipt proves to whoever has the genesis file, without asking anybody; raises `Wrong` if it is false.
 
     `trust` is a later block that the reader knows to be true: (height, hash in hex)."""
-    with open(genesis, "rb") as file:
-        _, zero = verify.read_genesis(file.read())
-    trust = trust and (int(trust[0]), bytes.fromhex(trust[1]))
-    return verify.check_receipt(receipt, verify.read_block(zero), trust)
+    receipt = _checked_bytes(receipt, "a receipt", "Client.receipt()")
+    return verify.check_receipt(receipt, _block_zero(genesis), _trusted(trust))
+
+
+class ProvenValue(NamedTuple):
+    """What a key held after the block at `height`. `value` and `version` are None if the key did not exist."""
+
+    value: str | bytes | None
+    version: dict[str, str] | None  # in the form that `get` returns and `require` takes
+    height: int
+    time: int | None  # when this was still the latest state, in ms since the epoch; None for an earlier state
+    signers: str
+
+
+class ProvenScan(NamedTuple):
+    """The keys with a prefix after the block at `height`, in the form that `scan` yields."""
+
+    entries: list[dict[str, Any]]
+    more: bool  # whether further keys follow, which the proof does not cover
+    height: int
+    time: int | None
+    signers: str
+
+
+def verify_proof(proof, genesis, key, namespace="default", *, at=None, max_age=None, trust=None) -> ProvenValue:
+    """Verifies a state proof for `key` offline, against the genesis file. Raises `Wrong` if it is false, or if it is
+    about another key.
+
+    A true proof may be old. Pass `max_age` to demand that it shows the latest state of at most that many seconds
+    ago, by this machine's clock, or `at` to demand the state at one height. `trust` is as in `verify_receipt`."""
+    namespace, key = checked_namespace(namespace), as_bytes(key)
+    question = "key", bytes([min(len(namespace), 255)]) + namespace.encode() + key
+    entries, _, *rest = _verify_state(proof, genesis, question, at, max_age, trust)
+    return ProvenValue(*((entries[0]["value"], entries[0]["version"]) if entries else (None, None)), *rest)
+
+
+def verify_scan_proof(
+    proof, genesis, prefix, namespace="default", *, after=None, at=None, max_age=None, trust=None
+) -> ProvenScan:
+    """Like `verify_proof`, for a file from `quipu scan --proof --out`. It also proves that no key is left out."""
+    after = None if after is None else as_bytes(after, "after")
+    question = "prefix", (checked_namespace(namespace), as_bytes(prefix, "a prefix"), after)
+    return _verify_state(proof, genesis, question, at, max_age, trust)
+
+
+def _verify_state(data: bytes, genesis: Any, question: Any, at: Any, max_age: float | None, trust: Any) -> ProvenScan:
+    data, max_age = _checked_bytes(data, "a proof", "Client.proof()"), _checked_seconds(max_age, "max_age")
+    at = None if at is None else _as_count(at, "at")
+    proof, answer, more, _, signers, _, moment = verify.check_state_proof(data, _block_zero(genesis), _trusted(trust))
+    verify.expect(proof.question == question, "it is a proof for another key, prefix or namespace")
+    verify.expect(at in (None, proof.height), f"it shows the state at height {proof.height}, not at {at}")
+    if max_age is not None:
+        verify.expect(moment is not None, "it shows an earlier state, which may have changed since")
+        age = time.time() - moment / 1000
+        verify.expect(age <= max_age, f"it is {age:.1f} seconds old; fetch it with a smaller max_age")
+    entries = [
+        {
+            "namespace": key[1 : 1 + key[0]].decode(),
+            "key": _as_data(key[1 + key[0] :]),
+            "value": _as_data(value),
+            "version": {"height": str(version.height), "position": str(version.position)},
+        }
+        for key, (value, version) in answer.items()
+    ]
+    return ProvenScan(entries, more, proof.height, moment, signers)
+
+
+def _block_zero(genesis: Any) -> Any:
+    with open(_checked_path(genesis, "the genesis"), "rb") as file:
+        data = file.read(_LONGEST_GENESIS + 1)
+    if len(data) > _LONGEST_GENESIS:
+        raise InvalidValue(f"{genesis} is not a genesis file: it has more than {_LONGEST_GENESIS} bytes")
+    try:
+        return verify.read_block(verify.read_genesis(data)[1])
+    except (ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError) as error:
+        raise InvalidValue(f"{genesis} is not a genesis file ({error!r}); pass the network's genesis.toml") from error
+
+
+def _trusted(trust: Any) -> tuple[int, bytes] | None:
+    match trust:
+        case None:
+            return None
+        case [height, block_hash]:
+            return _as_count(height, "the trusted height"), _from_hex(block_hash, "the trusted hash")
+    raise _wrong_type("trust", "a pair (height, hash)", trust)
 
 
 # --- The nodes ------------------------------------------------------------------------------------------------------
@@ -201,6 +458,17 @@ def read_json(data):
 
 def in_url(part):
     return urllib.parse.quote(as_bytes(part), safe="")
+
+
+def _transaction_path(id: str | bytes) -> str:
+    text = id.hex() if isinstance(id, bytes) else str(id)
+    if not isinstance(id, str) and not re.fullmatch("[0-9a-fA-F]{64}", text):
+        raise _wrong_type("a transaction id", 'a str of 64 hex digits, such as result["id"]', id)
+    return f"/v1/transactions/{in_url(text)}"
+
+
+def _whole_seconds(max_age: float | None) -> int | None:
+    return None if max_age is None else _as_count(max_age, "max_age")
 
 
 def position(cursor: str) -> str:
@@ -216,7 +484,7 @@ def base_url(node: str) -> str:
             if url.hostname and url.port != 0:
                 return node.rstrip("/")
     examples = "http://127.0.0.1:27500, http://[::1]:27500 or https://example.org/quipu"
-    raise ValueError(f"{node!r} is not the URL of a node; write it like {examples}")
+    raise InvalidValue(f"{node!r} is not the URL of a node; write it like {examples}")
 
 
 class Connector:
@@ -253,11 +521,13 @@ class Client:
 
     def __init__(self, *nodes, key=None, network=None, token=None, ca=None, timeout: float = 20):
         if not nodes:
-            raise ValueError("a client needs the URL of a node, like http://127.0.0.1:27500")
-        self.nodes, self.key = [base_url(node) for node in nodes], key
+            raise InvalidValue("a client needs the URL of a node, like http://127.0.0.1:27500")
+        self.nodes, self.key = [base_url(node) for node in nodes], None if key is None else _checked_signer(key)
+        if token and not isinstance(token, str):
+            raise _wrong_type("a token", "str", token)
         self.headers = {"Authorization": f"Bearer {token}"} if token else {}
         self.tls = ssl.create_default_context(cafile=ca)
-        self.id, self.timeout = network, timeout
+        self.id, self.timeout = network, _checked_seconds(timeout, "timeout")
         self.lifetime: float | None = None  # the default, once the network's limit has been requested
         self.chain_time: float = 0  # lifetimes count from here while the chain's time is ahead of the clock
 
@@ -275,8 +545,9 @@ class Client:
     def sign(self, *operations, memo=b"", lifetime: float | None = None):
         """A signed transaction, which can be sent for `lifetime` seconds. The default is a minute, or half the
         network's limit if that is less. This works offline if the client was given the network's id."""
+        operations, lifetime = _flattened(operations), _checked_seconds(lifetime, "lifetime")
         if self.key is None:
-            raise ValueError("to sign, a client needs a key: Client(..., key=quipu.read_key(FILE))")
+            raise InvalidValue("to sign, a client needs a key: Client(..., key=quipu.read_key(FILE))")
         network = self.network_id()
         if lifetime is None:
             lifetime = self.lifetime = self.lifetime or self.probe_lifetime()
@@ -284,7 +555,8 @@ class Client:
         return sign(network, self.key, operations, memo=memo, expires_at=expires_at)
 
     def submit(self, *operations, memo=b"", lifetime: float | None = None, wait="committed"):
-        """Signs and sends."""
+        """Signs and sends one atomic transaction. Each argument is an operation, or a list of operations."""
+        operations = _flattened(operations)
         if self.key is not None:
             self.network_id()
         first = (self.lifetime or LIFETIME) if lifetime is None else lifetime
@@ -301,6 +573,28 @@ class Client:
         # `Refused` means that no node has accepted the first transaction, so a second one cannot write twice.
         return self.send(self.sign(*operations, memo=memo, lifetime=lifetime), wait)
 
+    def submit_many(self, transactions, *, window=32, memo=b"", lifetime: float | None = None, wait="committed"):
+        """Submits independent transactions, up to `window` at a time. Each is an operation, or a list of operations.
+
+        Returns a list in the order of `transactions`, with the result of each or the `Error` that `submit` raised
+        for it. The chain may order them differently. If this method itself raises an `Error`, it has sent nothing."""
+        if not _is_collection(transactions):
+            raise _wrong_type("transactions", "an iterable", transactions)
+        if type(window) is not int:
+            raise _wrong_type("window", "int", window)
+        if not 1 <= window <= _LARGEST_WINDOW:
+            raise InvalidValue(f"window must be between 1 and {_LARGEST_WINDOW}, not {window}")
+        batch = list(transactions)
+        for index, transaction in enumerate(batch):
+            try:
+                batch[index] = _flattened([transaction])
+            except InvalidType as error:
+                raise InvalidType(f"transaction {index}: {error}") from None
+        if batch:
+            # Checks the key and the options, and fetches the network's id, once for all threads.
+            self.sign(delete("-"), memo=memo, lifetime=LIFETIME if lifetime is None else lifetime)
+        return _Pipeline(batch, {"memo": memo, "lifetime": lifetime, "wait": _checked_wait(wait)}).run(self, window)
+
     def follow_chain_time(self, lifetime: float) -> bool:
         """Returns whether the chain's time is more than `lifetime` ahead, and then counts lifetimes from it."""
         chain_time = int(self.ask("/v1/blocks", limit=1)["blocks"][0]["time"]) / 1000
@@ -312,17 +606,16 @@ class Client:
     def send(self, signed, wait="committed"):
         """Brings a signed transaction to the network and answers where it stands. With `wait="certified"`, a majority
         has signed by then that it stored it. To send one again is safe: it has an effect at most once."""
-        if not isinstance(signed, bytes | bytearray | memoryview):
-            raise TypeError(f"a signed transaction must be the bytes from sign(), not {type(signed).__name__}")
+        id, wait = transaction_id(signed), _checked_wait(wait)
         deadline = time.monotonic() + PATIENCE
         has_arrived = False
         while True:
             answer = self.ask("/v1/transactions", signed, has_arrived=has_arrived, wait=wait, timeout=10)
-            if answer.get("id") != transaction_id(signed):
+            if answer.get("id") != id:
                 raise Unsettled(signed)  # the node speaks of another one
             has_arrived = True
             if answer.get("status") == "failed":
-                raise Failed(answer)
+                raise Failed(answer, _operations_of(signed))
             if answer.get("status") == "applied" and (wait != "certified" or answer.get("certified")) or wait == "none":
                 return answer
             if time.monotonic() > deadline:
@@ -330,22 +623,35 @@ class Client:
 
     def transaction(self, id):
         """None if the chain has none of that id."""
-        return self.find(f"/v1/transactions/{in_url(str(id))}")
+        return self.find(_transaction_path(id))
 
     def receipt(self, id, max_age: float | None = None):
         """The proof that the transaction stands in the chain, to keep or to hand to others. It is there a moment after
         a majority has signed; this waits for it. With `max_age`, its certified block is at most that many seconds old
         by the node's clock; a quiet network adds a block for it."""
-        max_age = None if max_age is None else int(max_age)
-        return self.ask(f"/v1/transactions/{in_url(str(id))}/receipt", raw=True, max_age=max_age)
+        return self.ask(f"{_transaction_path(id)}/receipt", raw=True, max_age=_whole_seconds(max_age))
+
+    def proof(self, key, namespace="default", at=None, max_age: float | None = None):
+        """Fetches the proof of a key's value or of its absence, now or at height `at`, for `verify_proof`. `max_age`
+        is as in `receipt`."""
+        path = f"/v1/proof/{in_url(checked_namespace(namespace))}/{in_url(key)}"
+        return self.ask(path, raw=True, at=_checked_height(at, "at"), max_age=_whole_seconds(max_age))
 
     def get(self, key, namespace="default", at=None):
         """The value of a key and its version, now or after the block of height `at`; None if it has none."""
+        at = _checked_height(at, "at")
         return self.find(f"/v1/state/{in_url(checked_namespace(namespace))}/{in_url(key)}", at=at)
 
-    def scan(self, prefix="", namespace="default", at=None):
-        """All keys that begin with `prefix`, in order, with their values, all at one height: `at`, or the latest."""
-        return self.pages(f"/v1/state/{in_url(checked_namespace(namespace))}", prefix=as_bytes(prefix), at=at)
+    def scan(self, prefix="", namespace="default", at=None, *, end=None, reverse=False):
+        """All keys that begin with `prefix`, in order, with their values, all at one height: `at`, or the latest.
+
+        `end` is an exclusive upper bound, also with `reverse`, which starts at the greatest key."""
+        if not isinstance(reverse, bool):
+            raise _wrong_type("reverse", "bool", reverse)
+        # Older nodes refuse these two parameters, so they are sent only if they are used.
+        order = {"end": None if end is None else as_bytes(end, "end"), "reverse": "true" if reverse else None}
+        path = f"/v1/state/{in_url(checked_namespace(namespace))}"
+        return self.pages(path, prefix=as_bytes(prefix, "a prefix"), at=_checked_height(at, "at"), **order)
 
     def history(self, key, namespace="default"):
         """Each value that the key has had, the oldest first."""
@@ -355,6 +661,10 @@ class Client:
         """Yields what happens, without end: `("transaction", {...})` for those of the namespace or member, and after
         those of a block `("block", {...})`. Begins with the block of height `since`, or with the next one. Where the
         connection ends, it goes on with another, without loss or duplicate."""
+        since = _checked_height(since, "since")
+        for name, value in [("namespace", namespace), ("member", member)]:
+            if not isinstance(value, str | bytes | None):
+                raise _wrong_type(name, "str", value)
         last = None
         untrusted = set()
         lacking: set[str] = set()
@@ -372,7 +682,7 @@ class Client:
                             yield fields["event"], read_json(fields["data"])
             except (OSError, http.client.HTTPException) as error:
                 if self.trusts_none(untrusted, error):
-                    raise
+                    raise _as_error(error, self.nodes)
             except Refused as refused:
                 lacking.add(node)
                 if refused.code != "not_known_here" or (lacking | untrusted).issuperset(self.nodes):
@@ -409,7 +719,7 @@ class Client:
             height = query["at"] = page["height"]
             page = self.ask(path, after=position(page["next"]), **query)
             if page["height"] != height:
-                raise ValueError(f"a scan at height {height} got a page of height {page['height']}")
+                raise BadResponse(f"a scan at height {height} got a page of height {page['height']}")
 
     def history_pages(self, path: str) -> Iterator[dict[str, Any]]:
         page = self.ask(path)
@@ -422,7 +732,7 @@ class Client:
                 return
             page = self.ask(path, after=position(page["next"]))
             if int(page["height"]) < height:
-                raise ValueError(f"a history at height {height} got a page of height {page['height']}")
+                raise BadResponse(f"a history at height {height} got a page of height {page['height']}")
 
     def ask(self, path, body=None, *, raw=False, has_arrived=False, **query):
         """Every request may be made again, so each is, where a node does not answer or has too much to do. Where one
@@ -449,7 +759,7 @@ class Client:
                 if lacking == len(self.nodes) if is_lacking else is_final or is_over:
                     if body is not None and has_arrived:
                         raise Unsettled(body) from error
-                    raise
+                    raise _as_error(error, self.nodes)
             self.next_node()
             time.sleep(0 if is_lacking else 0.5)
 
@@ -477,6 +787,54 @@ class Client:
         self.nodes.append(self.nodes.pop(0))
 
 
+class _Pipeline:
+    """One call of `Client.submit_many`: worker threads take the transactions in order and store their outcomes."""
+
+    def __init__(self, batch: list[Any], options: dict[str, Any]) -> None:
+        self.queue, self.options = enumerate(batch), options
+        self.outcomes: list[Any] = [None] * len(batch)
+        self.lock = threading.Lock()
+        self.timeouts = 0
+        self.is_stopped = False
+
+    def run(self, client: Client, window: int) -> list[Any]:
+        with ThreadPoolExecutor(window) as pool:
+            try:
+                for worker in [pool.submit(self.work, client) for _ in self.outcomes[:window]]:
+                    worker.result()
+            finally:
+                self.is_stopped = True  # after Ctrl-C, start no further transaction
+        not_sent = NotSent(f"not sent, because {_GIVE_UP_AFTER} transactions in a row timed out; check the network")
+        return [not_sent if outcome is None else outcome for outcome in self.outcomes]
+
+    def work(self, shared: Client) -> None:
+        # A client rotates its list of nodes when one fails, so each thread needs its own list.
+        client = copy.copy(shared)
+        client.nodes = list(shared.nodes)
+        while True:
+            with self.lock:
+                index, operations = next(self.queue, (None, None))
+            if index is None or self.is_stopped:
+                return
+            try:
+                outcome = client.submit(*operations, **self.options)
+            except Error as error:
+                outcome = error
+            except Exception as error:  # from a subclass or a signer; the other results must survive it
+                outcome = Error(f"transaction {index} raised {error!r}")
+                outcome.__cause__ = error
+            with self.lock:
+                self.outcomes[index] = outcome
+                self.timeouts = self.timeouts + 1 if isinstance(outcome, Unreachable | Busy | Unsettled) else 0
+                self.is_stopped |= self.timeouts >= _GIVE_UP_AFTER
+
+
+def _checked_wait(wait: str) -> str:
+    if not isinstance(wait, str | None):
+        raise _wrong_type("wait", '"committed", "certified" or "none"', wait)
+    return wait
+
+
 def may_have_arrived(error):
     """Whether a node may have taken what was sent, though this came of it."""
     if isinstance(error, Refused):
@@ -491,7 +849,7 @@ def default_lifetime(network: dict[str, Any]) -> float:
 
 
 def read_answer(answer: http.client.HTTPResponse, raw: bool) -> Any:
-    """Reads a whole response: a JSON object or, if `raw`, a receipt."""
+    """Reads a whole response: a JSON object or, if `raw`, a receipt or a state proof."""
     data = answer.read(LONGEST_ANSWER + 1)
     if len(data) > LONGEST_ANSWER:
         raise TooLong(f"the answer from {answer.url} is longer than {LONGEST_ANSWER} bytes")
@@ -501,7 +859,7 @@ def read_answer(answer: http.client.HTTPResponse, raw: bool) -> Any:
     try:
         # Without Content-Length, only the content shows whether a proxy has passed on all of it.
         if raw and answer.length is None:
-            verify.decode(verify.Receipt, data, LONGEST_ANSWER)
+            verify.decode(verify.StateProof if data[:1] == b"\x81" else verify.Receipt, data, LONGEST_ANSWER)
         content = data if raw else read_json(data)
     except (ValueError, TypeError, RecursionError, Wrong) as error:
         raise CutOff(answer.url) from error
@@ -526,7 +884,7 @@ def read_events(stream):
     fields = {}
     while line := stream.readline(LONGEST_EVENT):
         if len(line) == LONGEST_EVENT:
-            raise ValueError(f"an event is longer than {LONGEST_EVENT} bytes")
+            raise TooLong(f"an event is longer than {LONGEST_EVENT} bytes")
         if not line.endswith(b"\n"):
             return  # the stream is cut off, perhaps inside a character
         if found := re.fullmatch("(id|event|data): ?(.*?)\r?\n", line.decode()):

@@ -1,1 +1,219 @@
-//! The Python and TypeScript packages, installed into empty projects.
+//! Installs each client into an empty project outside the checkout, and runs the application of `docs/applications.md`.
+//!
+//! The quick tier uses no registry: the build backend and the dependencies are those that `cargo xtask setup`
+//! installed. The full tier also installs from a git URL into a virtual environment, which downloads them.
+
+#[path = "../../../node/examples/assets.rs"]
+#[allow(dead_code, reason = "the test calls `run`, not `main`")]
+mod assets;
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::run::network::Network;
+use crate::run::web::{node_js_is_there, python_build_tools_are_there};
+use crate::run::{said, text};
+
+const PYTHON: &str = "tools/clients/python";
+const TYPESCRIPT: &str = "tools/clients/typescript";
+
+/// The absolute path of a file in the checkout.
+fn source(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join(path)
+}
+
+/// A temporary folder that has only `net`, a link to the folder of a running network.
+struct Project {
+    dir: TempDir,
+    url: String,
+    network: String,
+}
+
+impl Project {
+    fn new(network: &Network) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        symlink(network.dir(), dir.path().join("net")).unwrap();
+        let status = network.quipu(&["network", "status"]).expect(0).json();
+        Self {
+            dir,
+            url: text(&status["nodes"][0]["http"]),
+            network: text(&status["network"]),
+        }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn copy(&self, file: &str) {
+        fs::copy(source(file), self.path(file.rsplit('/').next().unwrap())).unwrap();
+    }
+
+    /// Runs a shell line that must succeed, and returns its output. Python also finds packages in the folder `site`.
+    #[track_caller]
+    fn run(&self, line: &str) -> String {
+        let inherited = std::env::var_os("PYTHONPATH").unwrap_or_default();
+        let inherited = std::env::split_paths(&inherited).filter(|path| !path.as_os_str().is_empty());
+        let python_path = std::env::join_paths([self.path("site")].into_iter().chain(inherited)).unwrap();
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", line]).current_dir(&self.dir);
+        shell.env("CHECKOUT", source("")).env("PYTHONPATH", python_path);
+        shell.env("URL", &self.url).env("NETWORK", &self.network);
+        println!("$ {line}");
+        said(shell.env("PIP_DISABLE_PIP_VERSION_CHECK", "1")).expect(0).out
+    }
+
+    #[track_caller]
+    fn run_application(&self, program: &str, asset: &str) {
+        expect_story(&self.run(&format!("{program} $URL $NETWORK {asset}")), asset);
+    }
+}
+
+/// Checks the output that the application has in every language.
+#[track_caller]
+fn expect_story(output: &str, asset: &str) {
+    let without_time = |line| match str::split_once(line, " at ") {
+        Some((start, time)) => {
+            let age = jiff::Timestamp::now().duration_since(time.parse().unwrap());
+            assert_eq!(age.as_hours(), 0, "{line}");
+            start
+        }
+        None => line,
+    };
+    let expected = [
+        "sold to bob",
+        "not sold to carol: operation 0 failed",
+        "owner alice, written by client",
+        "owner bob, written by client",
+        &format!("proven: bob owns {asset}"),
+    ];
+    assert_eq!(output.lines().map(without_time).collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn the_python_client_installs_with_its_types_and_works_as_two_copied_files() {
+    if !python_build_tools_are_there() {
+        return;
+    }
+    let network = Network::up(1);
+    let install = "python3 -m pip install --no-index --no-deps --no-build-isolation --no-compile --target site";
+    let project = python_project(&network);
+    project.run(&format!("{install} \"$CHECKOUT/{PYTHON}\""));
+    project.run_application("python3 assets.py", "folder");
+    project.run("python3 installed.py $URL");
+    project.run("python3 -m mypy --strict assets.py installed.py");
+    project.copy("tools/tests/packages/stubtest-allowlist.txt");
+    project.run("python3 -m mypy.stubtest quipu --allowlist stubtest-allowlist.txt");
+
+    let copied = python_project(&network);
+    copied.copy(&format!("{PYTHON}/quipu.py"));
+    copied.copy(&format!("{PYTHON}/verify.py"));
+    copied.run_application("python3 assets.py", "copied");
+    copied.run("python3 -c 'import quipu, verify; assert quipu.Wrong is verify.Wrong'");
+
+    if quipu_testkit::by_tier(false, true) {
+        let sdist = python_project(&network);
+        let build = "python3 -B -m hatchling build --target sdist --directory";
+        sdist.run(&format!("out=$PWD; cd \"$CHECKOUT/{PYTHON}\"; {build} \"$out\""));
+        sdist.run(&format!("{install} quipu_client-*.tar.gz"));
+        sdist.run_application("python3 assets.py", "sdist");
+        sdist.run("python3 installed.py $URL");
+        install_from_git(&python_project(&network));
+    }
+}
+
+/// A project with the test's programs, and a module `verify` of its own that the client must not import.
+fn python_project(network: &Network) -> Project {
+    let project = Project::new(network);
+    project.copy(&format!("{PYTHON}/assets.py"));
+    project.copy("tools/tests/packages/installed.py");
+    fs::write(project.path("verify.py"), "raise SystemExit('the wrong verify.py')").unwrap();
+    project
+}
+
+/// Installs the last commit as the manual says. Git writes symbolic links as plain files here, as it does on Windows.
+fn install_from_git(project: &Project) {
+    let no_links = "GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=core.symlinks GIT_CONFIG_VALUE_0=false";
+    let url = format!("git+file://$CHECKOUT#subdirectory={PYTHON}");
+    project.run("python3 -m venv --without-pip venv");
+    project.run(&format!(
+        "{no_links} PYTHONPATH= python3 -m pip --python venv/bin/python install \"{url}\""
+    ));
+    project.run_application("PYTHONPATH= venv/bin/python assets.py", "git");
+    project.run("PYTHONPATH= venv/bin/python installed.py $URL");
+}
+
+#[test]
+fn the_typescript_client_packs_and_installs_with_its_types() {
+    if !node_js_is_there("clients/typescript") {
+        return;
+    }
+    let network = Network::up(1);
+    let modules = source(TYPESCRIPT).join("node_modules");
+
+    // Packing compiles. It works on a copy without `dist`, which other tests use meanwhile.
+    let packed = Project::new(&network);
+    packed.run(&format!(
+        "tar -cC \"$CHECKOUT/{TYPESCRIPT}\" --exclude ./dist --exclude ./node_modules . | tar -x"
+    ));
+    symlink(&modules, packed.path("node_modules")).unwrap();
+    let tarball = packed.path(packed.run("npm pack --silent --offline").trim());
+
+    // An override replaces a dependency only if the package declares it.
+    let local = |name: &str| format!("file:{}", modules.join(name).display());
+    let manifest = json!({
+        "type": "module",
+        "dependencies": {"quipu-client": format!("file:{}", tarball.display())},
+        "overrides": {"@noble/curves": local("@noble/curves"), "@noble/hashes": local("@noble/hashes")},
+    });
+    let project = Project::new(&network);
+    fs::write(project.path("package.json"), manifest.to_string()).unwrap();
+    project.run("npm install --offline --ignore-scripts --no-audit --no-fund --cache cache");
+
+    let installed = fs::read(project.path("node_modules/quipu-client/package.json")).unwrap();
+    let installed: Value = serde_json::from_slice(&installed).unwrap();
+    assert_eq!(installed["private"], Value::Null);
+    let files = project.run("cd node_modules/quipu-client; LC_ALL=C ls . dist | grep -v '\\.js$\\|\\.d\\.ts$'");
+    assert_eq!(files, ".:\nLICENSE\nREADME.md\ndist\npackage.json\n\ndist:\n");
+
+    project.copy(&format!("{TYPESCRIPT}/example/assets.ts"));
+    project.copy("tools/tests/packages/installed.ts");
+    project.run(&format!(
+        "modules=\"$CHECKOUT/{TYPESCRIPT}/node_modules\"; \"$modules/.bin/tsc\" --strict --module nodenext \
+         --target es2022 --types node --typeRoots \"$modules/@types\" assets.ts installed.ts"
+    ));
+    project.run_application("node assets.js", "packed");
+}
+
+#[test]
+fn the_rust_example_runs() {
+    let network = Network::up(1);
+    let mut output = Vec::new();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime
+        .block_on(assets::run(network.dir(), "rust", &mut output))
+        .unwrap();
+    expect_story(&String::from_utf8(output).unwrap(), "rust");
+}
+
+#[test]
+fn the_manual_shows_the_examples_as_they_are_and_the_packages_have_the_licence() {
+    let read = |path: &str| fs::read_to_string(source(path)).unwrap();
+    let page = read("docs/applications.md");
+    let examples = [
+        &format!("{PYTHON}/assets.py"),
+        &format!("{TYPESCRIPT}/example/assets.ts"),
+        "node/examples/assets.rs",
+    ];
+    for example in examples {
+        assert!(page.contains(&read(example)), "copy {example} to docs/applications.md");
+    }
+    for package in [PYTHON, TYPESCRIPT] {
+        assert!(read(&format!("{package}/LICENSE")) == read("LICENSE"), "{package}");
+    }
+}

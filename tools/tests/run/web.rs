@@ -60,10 +60,18 @@ impl Web {
 
 /// Python, with the packages that programs in it need.
 pub(crate) fn python_is_there() -> bool {
-    let mut python = Command::new("python3");
-    python.args(["-c", "import tomllib, blake3, cryptography"]);
-    let is_there = python.output().is_ok_and(|output| output.status.success());
-    is_there || missing("python3 of 3.11 or later with blake3 and cryptography")
+    python_runs("import tomllib, blake3, cryptography")
+        || missing("python3 of 3.11 or later with blake3 and cryptography")
+}
+
+/// Python, with what it takes to build, install and type-check the client's package.
+pub(crate) fn python_build_tools_are_there() -> bool {
+    python_is_there() && (python_runs("import pip, hatchling, mypy") || missing("pip, hatchling and mypy"))
+}
+
+fn python_runs(program: &str) -> bool {
+    let output = Command::new("python3").args(["-c", program]).output();
+    output.is_ok_and(|output| output.status.success())
 }
 
 /// Node.js, with the packages that stand beside the lock file in a folder below `tools/`.

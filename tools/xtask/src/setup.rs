@@ -101,6 +101,9 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
         path.extend(nginx.and_then(|program| program.parent().map(Path::to_owned)));
     }
     environment.push(path_with(&path));
+    if purpose == Purpose::Tests && !check {
+        javascript::compile_client(root, &environment);
+    }
     Ok(environment)
 }
 

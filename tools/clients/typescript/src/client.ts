@@ -7,50 +7,15 @@ import { ed25519 } from "@noble/curves/ed25519.js";
 
 import { Wrong, fromHex, toHex } from "./encoding.js";
 import { type MembershipBlock, type Operation, hash, readGenesis, signTransaction } from "./ledger.js";
-import { checkedNamespace, toBytes } from "./operations.js";
+import { checkedNamespace, checkedOperations, describe, operationsOf, toBytes } from "./operations.js";
+import { checkedWindow, pipeline } from "./pipeline.js";
+import { expectWholeProof } from "./proof.js";
 import { expectWholeReceipt } from "./receipt.js";
+import type { ChainEvent, Change, Data, Entry, Result, TransactionRecord } from "./responses.js";
 import { baseUrl, neverConnected, readEvents, readWhole, reasonOf, request } from "./transport.js";
 
 export { put, remove, require } from "./operations.js";
-
-/** Keys, values and memos: text where they are UTF-8, else bytes. Either may be given. */
-export type Data = string | Uint8Array;
-
-/** Where something was written. As all whole numbers in answers, these are strings. */
-export interface Version {
-  height: string;
-  position: string;
-}
-
-export interface Entry {
-  namespace: string;
-  key: Data;
-  value: Data;
-  version: Version;
-}
-
-/** One value that a key has had; after a deletion, none. */
-export interface Change extends Omit<Entry, "value"> {
-  id: string;
-  deleted: boolean;
-  value: Data | null;
-}
-
-export interface Result {
-  id: string;
-  status: "applied" | "failed" | "pending";
-  reason: string | null;
-  height: string;
-  position: string;
-  block: string;
-  certified: boolean;
-}
-
-/** What `watch` tells of: a transaction, or the block that it stood in, after all of its transactions. */
-export interface Event {
-  kind: "transaction" | "block";
-  data: Record<string, unknown>;
-}
+export type * from "./responses.js";
 
 /** A node has refused a request. `code` is stable; the message says what to do. */
 export class Refused extends Error {
@@ -69,8 +34,18 @@ export class Refused extends Error {
 /** A transaction stands in the chain and had no effect. */
 export class Failed extends Error {
   override name = "Failed";
-  constructor(readonly result: Result) {
-    super(`transaction ${result.id} had no effect: ${result.reason}`);
+  /** The index of the operation that failed. Null if the transaction failed as a whole, or the node is too old. */
+  readonly failedOperation: number | null;
+  readonly operation: Operation | null;
+  constructor(
+    readonly result: Result,
+    operations: Operation[] = [],
+  ) {
+    const index = /^\d{1,4}$/.test(String(result.failed_operation)) ? Number(result.failed_operation) : null;
+    const operation = operations[index ?? -1] ?? null;
+    const where = operation === null ? "" : ` at operation ${index} (${describe(operation)})`;
+    super(`transaction ${result.id} had no effect: ${result.reason}${where}`);
+    [this.failedOperation, this.operation] = [index, operation];
   }
 }
 
@@ -101,6 +76,7 @@ interface Signing {
   /** For how long the transaction can be sent. The default is a minute, or half the network's limit if less. */
   lifetimeMs?: number;
 }
+type Reading = { namespace?: string; at?: string };
 type Wait = "committed" | "certified" | "none";
 type Query = Record<string, string | undefined>;
 /** Decodes a response body. Throws if it is incomplete. */
@@ -127,6 +103,7 @@ const position = (cursor: string): string => cursor.replace(/-.*/, "");
 
 /** Percent-encoded, any byte. */
 const inUrl = (data: Data): string => toHex(toBytes(data)).replace(/../g, "%$&");
+const inSeconds = (ms?: number) => (ms === undefined ? undefined : String(Math.floor(ms / 1000)));
 const namespaceInUrl = (namespace: string): string => encodeURIComponent(checkedNamespace(namespace));
 /** `fetch` drops a part of a path that is `.` or `..`, also where it is percent-encoded. */
 const isDropped = (key: Data): boolean => /^(%2e){1,2}$/.test(inUrl(key));
@@ -218,7 +195,7 @@ export class Client {
 
   /** Signs and sends. */
   async submit(operations: Operation | Operation[], options: Signing & { wait?: Wait } = {}): Promise<Result> {
-    const several = typeof operations[0] === "string" ? [operations as Operation] : (operations as Operation[]);
+    const several = checkedOperations(operations);
     const signed = await this.#sign(several, options);
     const lifetimeMs = this.#lifetimeMs ?? LIFETIME_MS;
     try {
@@ -234,6 +211,23 @@ export class Client {
     }
     // `Refused` means that no node has accepted the first transaction, so a second one cannot write twice.
     return this.send(await this.#sign(several, options), options.wait);
+  }
+
+  /**
+   * Submits independent transactions, up to `window` at a time (32 by default). Resolves to an array in the order of
+   * `transactions`, with the result of each or the error that `submit` threw for it. The chain may order them
+   * differently. If this method itself throws, it has sent nothing.
+   */
+  async submitMany(
+    transactions: Iterable<Operation | Operation[]>,
+    { window = 32, ...options }: Signing & { wait?: Wait; window?: number } = {},
+  ): Promise<(Result | Error)[]> {
+    const batch = [...transactions].map((item, index) => checkedOperations(item, `transaction ${index}`));
+    checkedWindow(window);
+    // Checks the key and the options, and fetches the network's id, once for all transactions.
+    if (batch.length > 0) await this.#sign([["delete", { namespace: "default", key: toBytes("-") }]], options);
+    const isTimeout = (error: unknown) => error instanceof Unsettled || isPassing(error);
+    return pipeline(batch, window, (operations) => this.submit(operations, options), isTimeout);
   }
 
   #now(): number {
@@ -259,7 +253,7 @@ export class Client {
       const result: Result = await this.#json("/v1/transactions", { wait, timeout: "10" }, signed, hasArrived);
       if (result.id !== id) throw new Unsettled(signed); // the node speaks of another one
       hasArrived = true;
-      if (result.status === "failed") throw new Failed(result);
+      if (result.status === "failed") throw new Failed(result, operationsOf(signed));
       const isSettled = result.status === "applied" && (wait !== "certified" || result.certified);
       if (isSettled || wait === "none") return result;
       if (Date.now() > deadline) throw new Unsettled(signed);
@@ -267,7 +261,7 @@ export class Client {
   }
 
   /** Null if the chain has none of that id. */
-  async transaction(id: string): Promise<(Result & Record<string, unknown>) | null> {
+  async transaction(id: string): Promise<TransactionRecord | null> {
     return this.#find(`/v1/transactions/${encodeURIComponent(id)}`);
   }
 
@@ -276,24 +270,41 @@ export class Client {
    * `maxAgeMs`, its certified block is at most that old by the node's clock; a quiet network adds a block for it.
    */
   async receipt(id: string, { maxAgeMs }: { maxAgeMs?: number } = {}): Promise<Uint8Array> {
-    const query = { max_age: maxAgeMs === undefined ? undefined : String(Math.floor(maxAgeMs / 1000)) };
+    const query = { max_age: inSeconds(maxAgeMs) };
     return this.#bytes(`/v1/transactions/${encodeURIComponent(id)}/receipt`, query, (receipt, { headers }) => {
       if (!headers.has("Content-Length")) expectWholeReceipt(receipt);
       return receipt;
     });
   }
 
+  /** Fetches the proof of a key's value or of its absence, for `verifyProof`. `maxAgeMs` is as in `receipt`. */
+  async proof(key: Data, options: Reading & { maxAgeMs?: number } = {}): Promise<Uint8Array> {
+    if (isDropped(key)) throw new Error("`fetch` cannot ask for the proof of this key; run: quipu get KEY --proof");
+    const path = `/v1/proof/${namespaceInUrl(options.namespace ?? "default")}/${inUrl(key)}`;
+    return this.#bytes(path, { at: options.at, max_age: inSeconds(options.maxAgeMs) }, (proof, { headers }) => {
+      if (!headers.has("Content-Length")) expectWholeProof(proof);
+      return proof;
+    });
+  }
+
   /** The value of a key, now or after the block of a height; null if it has none. */
-  async get(key: Data, { namespace = "default", at }: { namespace?: string; at?: string } = {}): Promise<Entry | null> {
+  async get(key: Data, { namespace = "default", at }: Reading = {}): Promise<Entry | null> {
     if (!isDropped(key)) return this.#find(`/v1/state/${namespaceInUrl(namespace)}/${inUrl(key)}`, { at });
     // Of all keys that begin so, it is the first.
     const page = await this.#find(`/v1/state/${namespaceInUrl(namespace)}?prefix=${inUrl(key)}&limit=1`, { at });
     return page?.entries.find((entry: Entry) => inUrl(entry.key) === inUrl(key)) ?? null;
   }
 
-  /** All keys that begin with `prefix`, in order, with their values, from the state at one height: `at`, or now. */
-  scan(prefix: Data = "", { namespace = "default", at }: { namespace?: string; at?: string } = {}) {
-    return this.#scanPages(`/v1/state/${namespaceInUrl(namespace)}?prefix=${inUrl(prefix)}`, at);
+  /**
+   * All keys that begin with `prefix`, in order, with their values, from the state at one height: `at`, or now. `end`
+   * is an exclusive upper bound, also with `reverse`, which starts at the greatest key.
+   */
+  scan(prefix: Data = "", options: Reading & { end?: Data; reverse?: boolean } = {}) {
+    const { namespace = "default", at, end, reverse = false } = options;
+    if (typeof reverse !== "boolean") throw new TypeError(`reverse must be a boolean, not ${typeof reverse}`);
+    // Older nodes refuse these two parameters, so they are sent only if they are used.
+    const order = (end === undefined ? "" : `&end=${inUrl(end)}`) + (reverse ? "&reverse=true" : "");
+    return this.#scanPages(`/v1/state/${namespaceInUrl(namespace)}?prefix=${inUrl(prefix)}${order}`, at);
   }
 
   /** Each value that the key has had, the oldest first. Not for the keys `.` and `..`, which `fetch` cannot ask for. */
@@ -306,7 +317,7 @@ export class Client {
    * What happens, without end: transactions of the namespace or member, and every block. Begins with the block of
    * height `from`, or with the next one. Where the connection ends, it goes on with another, without loss or duplicate.
    */
-  async *watch(filter: { from?: string; namespace?: string; member?: string } = {}): AsyncGenerator<Event> {
+  async *watch(filter: { from?: string; namespace?: string; member?: string } = {}): AsyncGenerator<ChainEvent> {
     const untrusted = new Set<string>();
     const lacking = new Set<string>();
     const timeoutMs = this.#timeoutMs + KEEP_ALIVE_MS;
@@ -319,7 +330,7 @@ export class Client {
         for await (const fields of readEvents(response, timeoutMs)) {
           if (fields.id !== undefined && fields.id !== last) lacking.clear();
           last = fields.id ?? last;
-          if (fields.data) yield { kind: fields.event as Event["kind"], data: readJson(fields.data) };
+          if (fields.data) yield { kind: fields.event as ChainEvent["kind"], data: readJson(fields.data) };
         }
       } catch (error) {
         if (error instanceof Refused && error.code === "not_known_here") {

@@ -45,7 +45,7 @@ export function hash(context: string, ...parts: Uint8Array[]): Uint8Array {
   return blake3(joined(...parts), { context: new TextEncoder().encode(`quipu v1 ${context}`) });
 }
 
-function le64(number: bigint): Uint8Array {
+export function le64(number: bigint): Uint8Array {
   const bytes = new Uint8Array(8);
   new DataView(bytes.buffer).setBigUint64(0, number, true);
   return bytes;
@@ -147,9 +147,9 @@ function checkMajority(electorate: Electorate, entries: Of<typeof SignatureEntry
 
 // Section 4: transactions.
 
-const namespace = only(text, (name) => /^[a-z0-9_.-]{1,64}$/.test(name), "a namespace");
+export const namespace = only(text, (name) => /^[a-z0-9_.-]{1,64}$/.test(name), "a namespace");
 const stateKey = only(blob, (key) => key.length >= 1 && key.length <= 1024, "a key");
-const Version = structure({ height: u64, position: u32 });
+export const Version = structure({ height: u64, position: u32 });
 export const Operation = variants({
   put: structure({ namespace, key: stateKey, value: blob }),
   delete: structure({ namespace, key: stateKey }),

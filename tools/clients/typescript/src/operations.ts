@@ -1,7 +1,11 @@
 /** The operations of a transaction, and the type checks on the keys and values that callers pass. */
 
-import type { Data, Version } from "./client.js";
-import type { Operation } from "./ledger.js";
+import { Wrong, decode, toHex } from "./encoding.js";
+import { type Operation, TransactionBody } from "./ledger.js";
+import type { Condition, Data } from "./responses.js";
+
+/** Unlike `instanceof`, this recognises arrays from another frame or VM context. */
+const typeOf = (value: unknown): string => Object.prototype.toString.call(value).slice("[object ".length, -1);
 
 /** Encodes a key, value or memo. `what` names it in errors. */
 export function toBytes(data: Data, what = "a key"): Uint8Array {
@@ -10,10 +14,23 @@ export function toBytes(data: Data, what = "a key"): Uint8Array {
     if (/\p{Surrogate}/u.test(data)) throw new TypeError(`${what} has an unpaired surrogate, which UTF-8 cannot hold`);
     return new TextEncoder().encode(data);
   }
-  // Unlike `instanceof`, this accepts arrays from another frame or VM context.
-  const type = Object.prototype.toString.call(data).slice("[object ".length, -1);
+  const type = typeOf(data);
   if (type === "Uint8Array") return data;
   throw new TypeError(`${what} must be a string or a Uint8Array, not ${type}; use String() or JSON.stringify()`);
+}
+
+/** The form in which a node returns bytes: a string if they are valid UTF-8. */
+export function toData(bytes: Uint8Array): Data {
+  try {
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+  } catch {
+    return Uint8Array.from(bytes);
+  }
+}
+
+export function checkedBytes(data: Uint8Array, what: string): Uint8Array {
+  if (typeOf(data) !== "Uint8Array") throw new TypeError(`${what} must be a Uint8Array, not ${typeOf(data)}`);
+  return data;
 }
 
 export function checkedNamespace(namespace: string): string {
@@ -28,8 +45,6 @@ export function put(key: Data, value: Data, namespace = "default"): Operation {
 export function remove(key: Data, namespace = "default"): Operation {
   return ["delete", { namespace: checkedNamespace(namespace), key: toBytes(key) }];
 }
-
-type Condition = "absent" | "present" | { version: Version } | { value: Data };
 
 /** The transaction has an effect only if the condition holds. A `version` is one that a read has returned. */
 export function require(key: Data, condition: Condition, namespace = "default"): Operation {
@@ -46,4 +61,37 @@ function encode(condition: Condition): Extract<Operation, ["require", unknown]>[
     }
   }
   throw new TypeError('a condition must be "absent", "present", { value } or { version: { height, position } }');
+}
+
+function isOperation(item: unknown): item is Operation {
+  return Array.isArray(item) && ["put", "delete", "require"].includes(item[0]) && typeof item[1]?.key === "object";
+}
+
+/** The operations of one transaction, as an array. `what` names the transaction in errors. */
+export function checkedOperations(given: Operation | Operation[], what = "the transaction"): Operation[] {
+  const operations: unknown[] = Array.isArray(given) && !isOperation(given) ? given : [given];
+  if (operations.every(isOperation)) return operations;
+  const index = operations.findIndex((item) => !isOperation(item));
+  const type = typeOf(operations[index]);
+  throw new TypeError(`operation ${index} of ${what} must come from put(), remove() or require(), not be a ${type}`);
+}
+
+/** The operations in a signed transaction. A newer node may accept an encoding that this client cannot read. */
+export function operationsOf(signed: Uint8Array): Operation[] {
+  try {
+    return decode(TransactionBody, signed.subarray(0, -64)).operations;
+  } catch (error) {
+    if (error instanceof Wrong) return [];
+    throw error;
+  }
+}
+
+/** Names an operation without its value, which may be long or confidential. */
+export function describe([kind, operation]: Operation): string {
+  const key = toData(operation.key);
+  const isPrintable = typeof key === "string" && !/\p{C}/u.test(key);
+  const text = `${kind} ${isPrintable ? JSON.stringify(key) : `hex:${toHex(operation.key)}`} in ${operation.namespace}`;
+  if (kind !== "require") return text;
+  const [condition, wanted] = operation.condition;
+  return condition === "version" ? `${text}: version ${wanted.height}.${wanted.position}` : `${text}: ${condition}`;
 }

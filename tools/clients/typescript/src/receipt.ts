@@ -56,7 +56,7 @@ import {
 } from "./ledger.js";
 
 const hash32 = fixed(32);
-const path = only(listing(hash32), ({ length }) => length <= 64, "the length of a path");
+export const path = only(listing(hash32), ({ length }) => length <= 64, "the length of a path");
 const Footing = structure({ header: blob, path });
 const Roll = structure({ header: option(blob), electorate: Electorate, record: hash32 });
 const Attested = structure({ footing: Footing, certificate: Certificate, roll: option(Roll) });
@@ -78,6 +78,13 @@ const Reason = variants({
 });
 const Outcome = variants({ applied: nothing, failed: Reason });
 const TransactionResult = structure({ id: hash32, outcome: Outcome });
+/** The last fields of a receipt or state proof: a certified header, and the way from the genesis to its voters. */
+export const certification = {
+  naming: option(Footing),
+  certified: Attested,
+  since: option(structure({ footing: Footing, roll: option(Roll) })),
+  steps: only(listing(Step), ({ length }) => length <= 4096, "the number of steps"),
+};
 const Receipt = structure({
   version: version2,
   transaction: blob,
@@ -89,10 +96,7 @@ const Receipt = structure({
     ({ length }) => length <= 16_384,
     "the number of blocks",
   ),
-  naming: option(Footing),
-  certified: Attested,
-  since: option(structure({ footing: Footing, roll: option(Roll) })),
-  steps: only(listing(Step), ({ length }) => length <= 4096, "the number of steps"),
+  ...certification,
 });
 type Receipt = Of<typeof Receipt>;
 
@@ -128,17 +132,24 @@ export function verifyReceipt(data: Uint8Array, zero: MembershipBlock, trust?: T
   const receipt = decode(Receipt, data, 3 * 2 ** 20);
   const read = () => readTransaction(receipt.transaction, zero.header.network);
   const transaction = about("its transaction", read);
+  const { naming, ...signed } = checkCertified(receipt, zero, trust);
+  return { transaction, outcome: receipt.outcome, ...checkResult(receipt, transaction.id, naming), ...signed };
+}
+
+/** Verifies the certificate of a receipt or state proof. `naming` is the header that commits to the result. */
+export function checkCertified(
+  receipt: Pick<Receipt, keyof typeof certification>,
+  zero: MembershipBlock,
+  trust: Trusted | undefined,
+): { naming: Named } & Pick<Proven, "certified" | "signers" | "recoveries"> {
   const voters = new Voters(zero, receipt.since, trust);
   receipt.steps.forEach((step, number) => about(`step ${number} to its voters`, () => voters.follow(step)));
   const certified = voters.hear(receipt.certified);
   const naming = receipt.naming === null ? certified : readHeader(receipt.naming.header);
   if (receipt.naming !== null) expectBelow(naming, receipt.naming.path, certified);
   if (trust !== undefined && receipt.since === null) expectShown(trust, [...voters.passed, naming, certified]);
-  const place = checkResult(receipt, transaction.id, naming);
   return {
-    transaction,
-    outcome: receipt.outcome,
-    ...place,
+    naming,
     certified,
     signers: signers(receipt.certified.certificate, voters.electorate).map(({ name }) => name),
     recoveries: voters.recoveries,

@@ -7,18 +7,19 @@ use std::path::{Path, PathBuf};
 use super::Environment;
 use crate::command;
 
-const PACKAGES: [&str; 5] = [
+const PACKAGES: [&str; 6] = [
     "blake3==1.0.12",
     "cryptography==48.0.0",
     "schemathesis==4.32.5",
     "ruff==0.17.8",
     "mypy==2.5.0",
+    "hatchling==1.33.0",
 ];
 
 /// Says where blake3 was found, if the rest is there, too. An argument is one more folder with packages.
 const LOOK: &str = "import sys; sys.path.extend(sys.argv[1:])
 import tomllib, cryptography, blake3, importlib.util as known
-print(blake3.__file__ if all(map(known.find_spec, ['schemathesis', 'ruff', 'mypy'])) else sys.exit(1))";
+print(blake3.__file__ if all(map(known.find_spec, ['schemathesis', 'ruff', 'mypy', 'hatchling'])) else sys.exit(1))";
 
 /// Where the packages are, for people.
 pub(super) fn found(target: &Path) -> Option<String> {

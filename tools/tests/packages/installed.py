@@ -1,0 +1,57 @@
+"""Uses the installed Python package against a node. Usage: installed.py URL.
+
+mypy checks this file too. In strict mode it fails if a line with `type: ignore` has no such error.
+"""
+
+import importlib.metadata
+import sys
+from collections.abc import Mapping
+from typing import Any, assert_type
+
+import quipu
+from quipu import responses
+
+
+def misuse(client: quipu.Client) -> None:
+    quipu.put("key", 100)  # type: ignore[arg-type]
+    client.submit("key", "value")  # type: ignore[arg-type]
+    client.get("key")["value"]  # type: ignore[index]
+    next(client.history("key"))["author"]  # type: ignore[typeddict-item]
+    client.submit_many([])[0]["height"]  # type: ignore[index]
+
+
+def expect_fields(response: Mapping[str, object] | None, declared: Any) -> None:
+    missing = declared.__annotations__.keys() - (response or {}).keys()
+    assert not missing, f"{declared.__name__} declares {missing}, but the node sent {response}"
+
+
+package = importlib.metadata.distribution("quipu-client")
+top_level = {path.parts[0] for path in package.files or [] if not path.parts[0].endswith(".dist-info")}
+assert top_level == {"quipu"}, top_level
+assert any(path.name == "LICENSE" for path in package.files or [])
+assert [name.partition(">")[0] for name in package.requires or []] == ["blake3", "cryptography"]
+assert "verify" not in sys.modules
+
+client = quipu.Client(sys.argv[1], key=quipu.read_key("net/client.key"))
+[result] = client.submit_many([quipu.put("installed", "yes")], wait="certified")
+assert not isinstance(result, quipu.Error), result
+assert_type(result, responses.Result)
+receipt = quipu.verify_receipt(client.receipt(result["id"]), "net/genesis.toml")
+assert receipt.transaction.body.operations == [quipu.put("installed", "yes")]
+
+for event in client.watch(since=result["height"]):
+    if event[0] == "block":
+        expect_fields(assert_type(event[1], responses.BlockSummary), responses.BlockSummary)
+        break
+    assert_type(event[1], responses.TransactionRecord)
+network = client.network()
+expect_fields(result, responses.Result)
+expect_fields(client.transaction(result["id"]), responses.TransactionRecord)
+expect_fields(client.get("installed"), responses.Value)
+expect_fields(next(client.scan("installed")), responses.Entry)
+expect_fields(next(client.history("installed")), responses.Change)
+expect_fields(network, responses.Network)
+expect_fields(network["organisations"][0], responses.Organisation)
+expect_fields(network["nodes"][0], responses.Node)
+expect_fields(network["members"][0], responses.Member)
+expect_fields(network["namespaces"][0], responses.Namespace)
