@@ -38,7 +38,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 if "__path__" in globals():  # installed as quipu/__init__.py
-    from . import verify
+    from quipu import verify
 else:
     import verify
 
@@ -235,7 +235,8 @@ def public_key(key):
 
 
 def public_bytes(key):
-    return _checked_signer(key).public_key().public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)
+    public = _checked_signer(key).public_key()
+    return public.public_bytes(serialization.Encoding.Raw, serialization.PublicFormat.Raw)
 
 
 # --- Transactions ---------------------------------------------------------------------------------------------------

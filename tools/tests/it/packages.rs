@@ -108,7 +108,8 @@ fn the_python_client_installs_with_its_types_and_works_as_two_copied_files() {
     project.run("python3 installed.py $URL");
     project.run("python3 -m mypy --strict assets.py installed.py");
     project.copy("tools/tests/packages/stubtest-allowlist.txt");
-    project.run("python3 -m mypy.stubtest quipu --allowlist stubtest-allowlist.txt");
+    // stubtest formats every constant, and the verifier has numbers with thousands of digits.
+    project.run("python3 -X int_max_str_digits=0 -m mypy.stubtest quipu --allowlist stubtest-allowlist.txt");
 
     let copied = python_project(&network);
     copied.copy(&format!("{PYTHON}/quipu.py"));
