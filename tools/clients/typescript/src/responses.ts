@@ -33,7 +33,7 @@ export interface OperationSummary {
   kind: OperationRecord["kind"];
   namespace: string;
   key: Data;
-  condition?: Condition;
+  condition?: Exclude<Condition, { value: Data }> | { value: null };
 }
 
 /** One version of a key. The fields from `time` on are null if the node has pruned the block. */

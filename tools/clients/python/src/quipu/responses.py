@@ -44,13 +44,26 @@ Condition: TypeAlias = Literal["absent", "present"] | VersionCondition | ValueCo
 
 
 class OperationRecord(TypedDict):
-    """An operation of an executed transaction. A put has a `value`, except in a history entry."""
+    """An operation of an executed transaction. A put has a `value`, and a require has a `condition`."""
 
     kind: Literal["put", "delete", "require"]
     namespace: str
     key: Data
     value: NotRequired[Data]
     condition: NotRequired[Condition]
+
+
+class OmittedValue(TypedDict):
+    value: None
+
+
+class OperationSummary(TypedDict):
+    """An operation in a history entry, which leaves out values."""
+
+    kind: Literal["put", "delete", "require"]
+    namespace: str
+    key: Data
+    condition: NotRequired[Literal["absent", "present"] | VersionCondition | OmittedValue]
 
 
 class Change(TypedDict):
@@ -66,7 +79,7 @@ class Change(TypedDict):
     sender: NotRequired[str | None]
     member: NotRequired[str | None]
     organisation: NotRequired[str | None]
-    operations: NotRequired[list[OperationRecord] | None]  # the first 20
+    operations: NotRequired[list[OperationSummary] | None]  # the first 20
     operation_count: NotRequired[str | None]
 
 
