@@ -126,6 +126,8 @@ class ReleasedProofs(unittest.TestCase):
             genesis = folder / version
             recorded = [json.loads(line) for line in files[version]["expected/proofs.ndjson"].splitlines()]
             self.assertEqual(len(recorded), 4)
+            with self.assertRaisesRegex(quipu.Wrong, "earlier state"):
+                quipu.verify_proof(files[version]["earlier-value.proof"], genesis, "greeting", max_age=2**39)
             for record in recorded:
                 proof, [expected] = files[version][record["arguments"][2]], record["output"]
                 is_scan = "prefix" in expected["asked"]
@@ -189,7 +191,6 @@ class Live(unittest.TestCase):
         self.client.submit(quipu.delete(key))
         earlier = self.client.proof(key, at=first["height"])
         self.assertEqual(quipu.verify_proof(earlier, genesis, key, at=first["height"]).value, b"\xfe")
-        self.assertRaisesRegex(quipu.Wrong, "earlier state", quipu.verify_proof, earlier, genesis, key, max_age=600)
         with proxy(cut("close", 1)) as url, mock.patch("time.sleep"):
             latest = quipu.Client(url).proof(key, max_age=0)
         self.assertIsNone(quipu.verify_proof(latest, genesis, key, max_age=600).value)
