@@ -129,6 +129,7 @@ export class Client {
   readonly #headers: Record<string, string>;
   readonly #timeoutMs: number;
   #network: string | undefined;
+  #sender: Uint8Array | undefined;
   /** The default lifetime of a transaction, once the network's limit has been requested. */
   #lifetimeMs: number | undefined;
   /** Lifetimes count from here while the chain's time is ahead of the clock. */
@@ -184,7 +185,7 @@ export class Client {
     const body = {
       version: 1,
       network: fromHex(this.#network),
-      sender: ed25519.getPublicKey(this.#key),
+      sender: (this.#sender ??= ed25519.getPublicKey(this.#key)),
       nonce: crypto.getRandomValues(new Uint8Array(16)),
       expires_at: BigInt(this.#now() + Math.floor(lifetimeMs ?? this.#lifetimeMs ?? LIFETIME_MS)),
       operations,
