@@ -16,6 +16,8 @@ fn clients_in_other_languages_sign_read_watch_and_verify() {
         web.run("clients/python", &["python3", "-B", "-m", "unittest", "-v"], &variables);
     }
     if node_js {
-        web.run(TYPESCRIPT, &["npm", "test"], &variables);
+        web.compile_client(TYPESCRIPT);
+        let tests = "node --test --test-concurrency=1 test/*.test.js";
+        web.run(TYPESCRIPT, &["sh", "-c", tests], &variables);
     }
 }

@@ -17,7 +17,7 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
     };
     let web = Web::up();
     // The tests write with the client.
-    web.run(TYPESCRIPT, &["npm", "run", "prepare"], &[]);
+    web.compile_client(TYPESCRIPT);
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("explorer");
     let mut variables = vec![("QUIPU_CHROMIUM", chromium.as_path())];
     variables.extend(quipu_testkit::by_tier(

@@ -38,6 +38,13 @@ impl Web {
         }
     }
 
+    /// Compiles the TypeScript client in `folder` if its source has changed. Compiling it every time would truncate
+    /// files that another test is importing.
+    pub(crate) fn compile_client(&self, folder: &str) {
+        let script = r#"changed=$(find src -newer dist/index.js) && test -z "$changed" || npm run prepare"#;
+        self.run(folder, &["sh", "-c", script], &[]);
+    }
+
     /// Runs a program in a folder below `tools/`; it must succeed. What it says is printed.
     pub(crate) fn run(&self, folder: &str, words: &[&str], variables: &[(&str, &Path)]) {
         let [program, words @ ..] = words else {
