@@ -42,7 +42,7 @@ pub(crate) enum Tx {
     Apply(apply::Apply),
     /// Send the signed transactions in a file. Transactions that were already executed have no further effect.
     Submit(submit::Submit),
-    /// Create and send one signed transaction for each record of an NDJSON or CSV file.
+    /// Create and send one signed transaction for each record of a CSV, NDJSON or JSON file.
     Import(import::Import),
     /// Show the status of a transaction: applied, failed, not executed but still possible, or no longer possible.
     Show(show::Show),
