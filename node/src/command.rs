@@ -13,7 +13,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
-use quipu_node::config::{NEXT_PUBLIC_FILE, PUBLIC_FILE};
+use quipu_node::config::{CONFIG_FILE, ConfigFile, NEXT_PUBLIC_FILE, PUBLIC_FILE};
 use quipu_node::logs::{self, LogFilter};
 use quipu_node::reload::Reloader;
 use quipu_node::run::Ended;
@@ -144,6 +144,7 @@ impl Cli {
                 command: ConfigCommand::Check { dir, passphrase },
             } => {
                 let prepared = start::prepare(&dir, passphrase.as_deref())?;
+                print_warnings(&prepared.config);
                 let node = prepared.founder().map_or_else(
                     || "a node that was added after the genesis".to_owned(),
                     |node| format!("node '{}' (slot {})", node.name, node.slot),
@@ -201,6 +202,7 @@ fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> an
     let hangups = runtime.block_on(async { signals::hangups() })?;
     let mut prepared = start::prepare(dir, passphrase)?;
     let logs = LogFilter::begin_queued(&prepared.config, log)?;
+    print_warnings(&prepared.config);
     let reloader = Reloader::attach(&mut prepared, logs.clone(), log)?;
     runtime.spawn(signals::reload_on(hangups, reloader));
     if let Err(error) = rlimit::increase_nofile_limit(OPEN_FILES) {
@@ -230,6 +232,13 @@ fn begin_again() -> anyhow::Error {
     let name = arguments.next().unwrap_or_else(|| "quipu-node".into());
     let mut again = std::process::Command::new("/proc/self/exe");
     anyhow::Error::from(again.arg0(name).args(arguments).exec()).context("the node could not begin again")
+}
+
+/// Bypasses the log filter, because a mistyped filter would hide the warning about itself.
+fn print_warnings(config: &ConfigFile) {
+    for warning in config.warnings() {
+        logs::print_line(&format!("quipu-node: warning: {CONFIG_FILE}: {warning}"));
+    }
 }
 
 fn say(text: &str) -> anyhow::Result<()> {

@@ -331,6 +331,12 @@ impl ConfigFile {
         read_all(dir).map(|(config, _)| config)
     }
 
+    /// Messages about settings that are valid but probably mistyped.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        text::log_level_warning(&self.log).into_iter().collect()
+    }
+
     /// The file's text.
     ///
     /// # Panics
@@ -398,6 +404,6 @@ impl ConfigFile {
             ));
         }
         tracing_subscriber::EnvFilter::try_new(&self.log).map_err(|error| format!("log: {error}"))?;
-        text::check_log_levels(&self.log)
+        Ok(())
     }
 }

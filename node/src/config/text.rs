@@ -34,8 +34,8 @@ pub(super) fn explain(message: String, text: &str, offset: usize) -> String {
     format!("{}\n{cause}", message.trim_end())
 }
 
-/// Refuses a mistyped log level. A filter takes any unknown word for a module's name, and would then log nothing.
-pub(super) fn check_log_levels(filter: &str) -> Result<(), String> {
+/// A warning about a mistyped log level. A filter takes any unknown word for a module's name, and then logs nothing.
+pub(super) fn log_level_warning(filter: &str) -> Option<String> {
     const NOT_LEVELS: [&str; 8] = [
         "warning",
         "err",
@@ -50,26 +50,25 @@ pub(super) fn check_log_levels(filter: &str) -> Result<(), String> {
     let is_wrong = |word: &&str| !word.chars().all(is_module_letter) || NOT_LEVELS.contains(&&*word.to_lowercase());
     // Span filters, in brackets, have a syntax of their own.
     let mut words = filter.split(',').map(str::trim).filter(|word| !word.contains('='));
-    match words.find(is_wrong) {
-        Some(word) if !filter.contains('[') => Err(format!(
-            "log: {word:?} is neither a level nor a module; the levels are off, error, warn, info, debug and trace"
-        )),
-        _ => Ok(()),
-    }
+    let word = words.find(is_wrong).filter(|_| !filter.contains('['))?;
+    Some(format!(
+        "log: {word:?} is neither a level nor a module; the levels are off, error, warn, info, debug and trace"
+    ))
 }
 
 #[cfg(test)]
 mod tests {
     use crate::config::{CONFIG_FILE, read_all};
 
-    fn read(rest: &[u8]) -> Result<(), String> {
+    fn read(rest: &[u8]) -> Result<Vec<String>, String> {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(
             dir.path().join(CONFIG_FILE),
             [rest, b"\nlisten = \"127.0.0.1:7400\"\n"].concat(),
         )
         .unwrap();
-        read_all(dir.path()).map(drop).map_err(|error| error.to_string())
+        let (config, _) = read_all(dir.path()).map_err(|error| error.to_string())?;
+        Ok(config.warnings())
     }
 
     #[test]
@@ -81,14 +80,20 @@ mod tests {
             (b"```toml", "code fence"),
             ("log\u{a0}= \"info\"".as_bytes(), "no-break"),
             ("log = “info”".as_bytes(), "typographic quotes"),
-            (b"log = \"info.\"", "neither a level nor a module"),
-            (b"log = \"Warning\"", "neither a level nor a module"),
         ] {
             let error = read(text).unwrap_err();
             assert!(error.contains(cause), "{cause}: {error}");
         }
         for text in ["\u{feff}log = \"INFO\"\r", "log = \"warn,quipu_node::http,quinn=off\""] {
-            assert_eq!(read(text.as_bytes()), Ok(()));
+            assert_eq!(read(text.as_bytes()), Ok(Vec::new()));
+        }
+    }
+
+    #[test]
+    fn a_mistyped_log_level_is_only_a_warning() {
+        for filter in ["info.", "Warning", "quinn=off,warning"] {
+            let warnings = read(format!("log = \"{filter}\"").as_bytes()).unwrap();
+            assert!(warnings.concat().contains("neither a level nor a module"), "{filter}");
         }
     }
 
