@@ -202,8 +202,15 @@ impl Sample {
         let above: Vec<&Cells> = self.rows.iter().take_while(|row| row.line < header.line).collect();
         let last = above.iter().rfind(|row| row.filled() > 0);
         let set_apart = last.is_some_and(|row| row.line.saturating_add(1) < header.line);
+        // A key name in another letter case may be a value, such as the code `ID`, so titles must be clearer then.
+        let is_exact = header.cells.iter().any(|cell| cell.trim() == key);
         let is_title = |row: &Cells| {
-            row.filled() < header.filled() || row.cells.as_slice().starts_with('#') || (set_apart && row.filled() <= 2)
+            let (text, is_shorter) = (row.cells.as_slice(), row.filled() < header.filled());
+            if is_exact {
+                is_shorter || text.starts_with('#') || (set_apart && row.filled() <= 2)
+            } else {
+                row.filled() == 0 || text.starts_with("# ") || (is_shorter && (set_apart || row.filled() == 1))
+            }
         };
         let line = header.line;
         if let Some(row) = above.iter().find(|row| !is_title(row)) {

@@ -40,6 +40,12 @@ impl Table {
                 str::trim_matches(name, is_padding)
             }
         };
+        if !options.keep_whitespace && has_padded_name(open, &header)? {
+            findings.warn_at(
+                line,
+                "has white space around a column name, which is removed; see --keep-whitespace",
+            );
+        }
         let names = header.row.cells.iter().map(|name| trim(name).to_owned());
         let mut columns: Vec<(usize, String)> = names.enumerate().collect();
         if !options.keep_empty_columns {
@@ -120,6 +126,13 @@ fn wrong_width(line: u64, width: usize, expected: usize, source: &str) -> Proble
     };
     Problem::at(line, format!("has {width} field{plural}, but {source} has {expected}"))
         .advise(format!("{cause}; if the line is not data, pass --skip-lines {line}"))
+}
+
+/// Whether a column name has white space around it that the rows do not share. `header.row` has lost it already.
+fn has_padded_name(open: Open<'_>, header: &Header) -> Result<bool, Problem> {
+    let row = CellReader::new(open()?.starting_at(header.row.line), header.dialect).next()?;
+    let is_padded = |name: &str| name.trim_matches(is_padding) != name;
+    Ok(row.is_some_and(|row| row.cells.iter().any(is_padded)))
 }
 
 /// A reader positioned after the header.

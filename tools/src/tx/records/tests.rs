@@ -1,5 +1,7 @@
 //! Files in, keys and values or a refusal out.
 
+mod lookalikes;
+
 use std::io::{Cursor, Read, Write, repeat};
 use std::path::Path;
 
@@ -253,22 +255,7 @@ fn rows_that_are_not_data_are_never_imported_silently() {
         "",
         "line 4 looks like a second header",
     );
-    refuses(format!("{CLEAN}Total:,"), "", "line 4 looks like a row of totals");
-    refuses(format!("{CLEAN}--,----"), "", "line 4 looks like a dividing line");
-    refuses(format!("{CLEAN}Page 1 of 1,"), "", "line 4 looks like a footer");
     gives(format!("{CLEAN}Page 1 of 1,\nend"), "--skip-lines 4-", RECORDS, "");
-    gives(
-        "id,n\nK1,1\nTotal,1",
-        "--value n",
-        "K1=1 Total=1",
-        "line 3 may be a row of totals",
-    );
-    gives(
-        "id,a,b\nK1,1,2\nEND,,",
-        "--value a",
-        "K1=1 END=",
-        "line 3 has only one value",
-    );
     refuses("id,city\r\nK1,a\r\n\r\n,b\r\n", "", "line 4 has an empty key");
     gives("id,n\nK1,\nK2,", "--value n", "K1= K2=", "");
     gives(
