@@ -22,11 +22,13 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use quipu_crypto::id::Slot;
+use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::client_protocol::{Call, Consistency};
 use serde_json::Value;
 
+use crate::change::InForce;
 use crate::cli::{Global, Identity};
 use crate::failure::Failure;
 use crate::output::Output;
@@ -183,7 +185,9 @@ impl Bench {
             return self.write_page(&read_saved(saved)?, output);
         }
         let session = Session::open(global, &self.identity)?;
-        let plan = Arc::new(self.plan(&session)?);
+        self.check_options()?;
+        let membership = current_membership(&session)?;
+        let plan = Arc::new(self.plan(&session, &membership)?);
         let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
         // Before anything is signed: writing many keys takes longer than a transaction lives.
         if self.workload != Workload::Put {
@@ -200,10 +204,10 @@ impl Bench {
         output.note("measuring the limits of this machine: batch signature checks, synced writes, bare puts");
         let directory = global.network.as_ref().filter(|network| network.is_dir()).cloned();
         let directory = directory.unwrap_or_else(std::env::temp_dir);
-        let voters = session.genesis.membership().voters().count();
+        let voters = membership.voters().count();
         let limits = limits::measure(&directory, voters, &self.sample(&plan)?)?;
         let load = self.load(&session, &plan, supply, wait)?;
-        let nodes = nodes(&session);
+        let nodes = nodes(&membership);
         let (measured, before, after) = session.run(async {
             // Connects, and lets the client learn who leads.
             session.call(Call::Status, READ_TIMEOUT).await?;
@@ -269,9 +273,8 @@ impl Bench {
         })
     }
 
-    fn plan(&self, session: &Session) -> Result<Plan, Failure> {
-        let keys = self.keys();
-        if keys == Keys::Fresh && self.workload != Workload::Put {
+    fn check_options(&self) -> Result<(), Failure> {
+        if self.keys() == Keys::Fresh && self.workload != Workload::Put {
             let text = format!("--workload {} needs keys that are there before", self.workload.name());
             return Err(Failure::usage(text).hint("choose --keys uniform or --keys zipf"));
         }
@@ -279,7 +282,12 @@ impl Bench {
             let text = "--workload transfer adds up all of its accounts, so it shares its keys with no other run";
             return Err(Failure::usage(text).hint("leave out --key-space"));
         }
-        let most = session.genesis.membership().parameters.max_lifetime_ms;
+        Ok(())
+    }
+
+    fn plan(&self, session: &Session, membership: &Membership) -> Result<Plan, Failure> {
+        let keys = self.keys();
+        let most = membership.parameters.max_lifetime_ms;
         let lifetime = Duration::from_millis(most.saturating_sub(most / 10));
         let name = match &self.key_space {
             Some(name) => name.clone(),
@@ -334,9 +342,19 @@ fn read_saved(path: &Path) -> Result<Value, Failure> {
         .map_err(|error| Failure::usage(format!("{}: not a saved report: {error}", path.display())))
 }
 
+/// Reads the membership with a client of its own, because the session's connections belong to the run.
+fn current_membership(session: &Session) -> Result<Membership, Failure> {
+    let client = session.another(None)?;
+    block_on(async {
+        let in_force = InForce::read(&client, session.timeout.unwrap_or(READ_TIMEOUT)).await;
+        client.close().await;
+        Ok(in_force?.membership)
+    })
+}
+
 /// The nodes of the network, with their names.
-fn nodes(session: &Session) -> Vec<(Slot, String)> {
-    let nodes = session.genesis.membership().nodes.iter();
+fn nodes(membership: &Membership) -> Vec<(Slot, String)> {
+    let nodes = membership.nodes.iter();
     nodes.map(|node| (node.slot, node.name.clone())).collect()
 }
 

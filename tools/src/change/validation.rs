@@ -1,7 +1,7 @@
 //! Checks of a proposed membership, made before an administrator signs it.
 //!
-//! They cover the ledger's rules, with advice for the common mistakes, and refuse two changes that the ledger would
-//! accept but that would make every later change impossible: disabling certificates, and outgrowing a request.
+//! They cover the ledger's rules, with advice for the common mistakes, and refuse changes that the ledger would accept
+//! but that would prevent later changes for good: disabling certificates, skipping slots, and outgrowing a request.
 
 use quipu_crypto::key::PublicKey;
 use quipu_genesis::text::write_lifetime;
@@ -46,9 +46,20 @@ pub(super) fn validate(before: &Membership, after: &Membership) -> Result<(), Fa
     if before.parameters.state_proofs != after.parameters.state_proofs {
         return Err(invalid("state_proofs is fixed when the network is founded"));
     }
+    if skips_slots(before, after) {
+        return Err(invalid(
+            "it skips node slots; slots are never reused, so no node can join once they run out",
+        ));
+    }
     rules::check_membership(after).map_err(|fault| explain(&fault, after))?;
     address::check_distinct(before, after).map_err(|shared| invalid(&shared.to_string()))?;
     check_size(before, after)
+}
+
+/// Whether the change uses up more slots than it adds nodes.
+fn skips_slots(before: &Membership, after: &Membership) -> bool {
+    let added = after.nodes.iter().filter(|node| node.slot >= before.next_slot);
+    after.next_slot > added.fold(before.next_slot, |slot, _| slot.next())
 }
 
 fn invalid(message: &str) -> Failure {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use quipu_crypto::id::Slot;
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
@@ -106,6 +107,7 @@ impl Consortium {
 #[test]
 fn a_consortium_admits_a_partner_replaces_a_key_and_removes_a_founder() {
     let mut network = Consortium::found(&["acme", "bank", "city"]);
+    expect_skipped_slots_reported(&network);
     admit_dune(&mut network);
     share_a_namespace(&network);
     replace_the_key_of_bank(&network);
@@ -127,6 +129,16 @@ fn a_consortium_admits_a_partner_replaces_a_key_and_removes_a_founder() {
         let verified = said(python.args(words("export chain --genesis genesis.toml"))).expect(0);
         assert!(verified.out.contains("as a majority has signed"), "{}", verified.out);
     }
+}
+
+/// The ledger accepts a request that uses up all slots, and no node could ever join afterwards.
+fn expect_skipped_slots_reported(network: &Consortium) {
+    network.approve_apart("parameter set max_lifetime 1h", &["acme"]);
+    let mut file = RequestFile::<SignedRequest>::read(&network.path("request")).unwrap();
+    file.signed.request.membership.next_slot = Slot(u32::MAX);
+    file.replace(&network.path("request"), &[]).unwrap();
+    let shown = network.run("request show request").expect(0).json();
+    assert_warns(&shown, "do not approve this request: it skips node slots");
 }
 
 fn admit_dune(network: &mut Consortium) {
@@ -363,6 +375,7 @@ fn hand_over_to_an_organisation_without_a_node(network: &Network) {
     assert_refused(network.line("tx put k v --expires-in 5min"), 6, "expiry_too_far");
     // The default expiry follows the new maximum, not the one in the genesis.
     network.succeeds("tx put k v");
+    assert_eq!(network.succeeds("bench --transactions 5 --clients 1")["committed"], "5");
     assert_refused(network.line("organisation remove other"), 1, "could never be met");
     let remove = "organisation remove other --approvals 1 --administrator other-2.key";
     assert_refused(network.line(remove), 6, "--sign FILE");
