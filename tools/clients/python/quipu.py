@@ -65,6 +65,10 @@ class InvalidValue(Error, ValueError):
     """An argument has the right type, but cannot be used."""
 
 
+class _Unencodable(InvalidValue, UnicodeEncodeError):
+    """A string has no UTF-8 encoding. Programs that catch `UnicodeEncodeError` catch this too."""
+
+
 class Refused(Error):
     """A node has refused a request. `code` is stable; `status` is that of HTTP; the text says what to do."""
 
@@ -244,7 +248,11 @@ def public_bytes(key):
 
 def as_bytes(data: str | bytes, what: str = "a key") -> bytes:
     if isinstance(data, str):
-        return data.encode()
+        try:
+            return data.encode()
+        except UnicodeEncodeError as error:
+            reason = f"{what} has an unpaired surrogate; pass bytes instead, such as os.fsencode() of a file name"
+            raise _Unencodable(error.encoding, data, error.start, error.end, reason) from None
     # `bytes()` alone would turn the number 100 into 100 NUL bytes, and a list or an empty dict into bytes too.
     if hasattr(data, "__bytes__"):
         return bytes(data)
@@ -268,6 +276,7 @@ def _as_count(number: int | str, what: str) -> int:
 def checked_namespace(namespace: str) -> str:
     if not isinstance(namespace, str):
         raise InvalidType(f"a namespace must be str, not {type(namespace).__name__}")
+    as_bytes(namespace, "a namespace")
     return namespace
 
 
@@ -290,7 +299,8 @@ def require(key, condition, namespace="default"):
         case {"version": {"height": height, "position": position}} if len(condition) == 1:
             encoded = "version", (_as_count(height, "a version's height"), _as_count(position, "a version's position"))
         case _:
-            raise InvalidValue('a condition must be "absent", "present", {"value": ...} or {"version": entry["version"]}')
+            forms = '"absent", "present", {"value": ...} or {"version": entry["version"]}'
+            raise InvalidValue(f"a condition must be {forms}")
     return "require", (checked_namespace(namespace), as_bytes(key), encoded)
 
 
@@ -479,10 +489,10 @@ def position(cursor: str) -> str:
 
 def base_url(node: str) -> str:
     """Checks the URL of a node, and returns it without trailing slashes."""
-    with contextlib.suppress(ValueError):  # raised for an invalid port or IPv6 address
+    with contextlib.suppress(ValueError):  # raised for an invalid host name, port or IPv6 address
         if isinstance(node, str) and re.fullmatch(r"(?i)https?://[^\s/@?#]+(/[^\s?#]*)?", node):
             url = urllib.parse.urlsplit(node)
-            if url.hostname and url.port != 0:
+            if url.hostname and url.hostname.encode("idna") and url.port != 0 and url.path.isascii():
                 return node.rstrip("/")
     examples = "http://127.0.0.1:27500, http://[::1]:27500 or https://example.org/quipu"
     raise InvalidValue(f"{node!r} is not the URL of a node; write it like {examples}")
@@ -526,6 +536,8 @@ class Client:
         self.nodes, self.key = [base_url(node) for node in nodes], None if key is None else _checked_signer(key)
         if token and not isinstance(token, str):
             raise _wrong_type("a token", "str", token)
+        if token and re.search(r"[\r\n]|[^\x00-\xff]", token):
+            raise InvalidValue("a token must be one line of Latin-1 text; if it was read from a file, strip() it")
         self.headers = {"Authorization": f"Bearer {token}"} if token else {}
         self.tls = ssl.create_default_context(cafile=ca)
         self.id, self.timeout = network, _checked_seconds(timeout, "timeout")
@@ -585,10 +597,11 @@ class Client:
             raise _wrong_type("window", "int", window)
         if not 1 <= window <= _LARGEST_WINDOW:
             raise InvalidValue(f"window must be between 1 and {_LARGEST_WINDOW}, not {window}")
-        batch = list(transactions)
-        for index, transaction in enumerate(batch):
+        batch = []
+        # Each item is copied before the next is requested, because a generator may reuse its list.
+        for index, transaction in enumerate(transactions):
             try:
-                batch[index] = _flattened([transaction])
+                batch.append(_flattened([transaction]))
             except InvalidType as error:
                 raise InvalidType(f"transaction {index}: {error}") from None
         if batch:
@@ -680,7 +693,7 @@ class Client:
                             last = fields["id"]
                             lacking.clear()
                         if "data" in fields:
-                            yield fields["event"], read_json(fields["data"])
+                            yield _decode_event(fields)
             except (OSError, http.client.HTTPException) as error:
                 if self.trusts_none(untrusted, error):
                     raise _as_error(error, self.nodes)
@@ -765,6 +778,7 @@ class Client:
             time.sleep(0 if is_lacking else 0.5)
 
     def open(self, path, query, body, headers, timeout: float | None = None):
+        query = {name: as_bytes(value, name) if isinstance(value, str) else value for name, value in query.items()}
         query = urllib.parse.urlencode({name: value for name, value in query.items() if value is not None})
         url = self.nodes[0] + path + (f"?{query}" if query else "")
         kind = {} if body is None else {"Content-Type": "application/octet-stream"}
@@ -888,8 +902,17 @@ def read_events(stream):
             raise TooLong(f"an event is longer than {LONGEST_EVENT} bytes")
         if not line.endswith(b"\n"):
             return  # the stream is cut off, perhaps inside a character
-        if found := re.fullmatch("(id|event|data): ?(.*?)\r?\n", line.decode()):
+        if not isinstance(text := _as_data(line), str):
+            raise BadResponse("an event is malformed: it is not UTF-8; check that the URL is that of a node")
+        if found := re.fullmatch("(id|event|data): ?(.*?)\r?\n", text):
             fields[found[1]] = found[2]
         elif not line.strip():
             yield fields
             fields = {}
+
+
+def _decode_event(fields: dict[str, str]) -> tuple[str, dict[str, Any]]:
+    with contextlib.suppress(ValueError, TypeError, RecursionError):
+        if "event" in fields and isinstance(data := read_json(fields["data"]), dict):
+            return fields["event"], data
+    raise BadResponse("an event is malformed: it lacks a kind or a JSON object; check that the URL is that of a node")

@@ -1,9 +1,12 @@
 """What applications rely on: exceptions, lists of operations, state proofs, pipelining, provenance and ranges."""
 
+import contextlib
 import datetime
+import io
 import json
 import os
 import pickle
+import random
 import socket
 import tarfile
 import tempfile
@@ -11,7 +14,9 @@ import threading
 import time
 import unittest
 import urllib.error
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 from unittest import mock
 
 import quipu
@@ -85,6 +90,38 @@ class Exceptions(unittest.TestCase):
                         use()
                     self.assertIsInstance(caught.exception, quipu.Error)
 
+    def test_a_lone_surrogate_is_named(self) -> None:
+        client, bad = offline(), "a\ud800"
+        for what, use in [
+            ("a key", lambda: client.get(bad)),
+            ("a value", lambda: quipu.put("k", bad)),
+            ("a namespace", lambda: quipu.delete("k", bad)),
+            ("a namespace", lambda: quipu.verify_proof(b"", "genesis.toml", "k", bad)),
+            ("a memo", lambda: client.submit_many([PUT], memo=bad)),
+            ("member", lambda: next(client.watch(member=bad))),
+        ]:
+            with self.subTest(what):
+                with self.assertRaisesRegex(UnicodeEncodeError, f"{what} has an unpaired surrogate") as caught:
+                    use()
+                self.assertIsInstance(caught.exception, quipu.InvalidValue)
+
+    def test_a_token_or_url_that_http_cannot_carry_is_refused(self) -> None:
+        for token in ["secret\n", "secret\ud800"]:
+            with self.subTest(token=token), self.assertRaisesRegex(quipu.InvalidValue, "^a token(?!.*secret)"):
+                quipu.Client(NOBODY, token=token)
+        for url in [f"{NOBODY}/\u00e9", "http://\ud800", "http://a..b"]:
+            with self.subTest(url=url):
+                self.assertRaisesRegex(quipu.InvalidValue, "not the URL of a node", quipu.Client, url)
+
+    def test_a_malformed_event_is_a_bad_response(self) -> None:
+        data = [b"{", b"\xff", b"7", b'{"key": {"hex": 1}}', b"[" * 100_000]
+        for event in [b"data: {}", *(b"event: block\ndata: " + item for item in data)]:
+            stream = io.BytesIO(b"event: block\ndata: {}\n\n" + event + b"\n\n")
+            with self.subTest(event[:50]), mock.patch("quipu.Client.open", return_value=stream):
+                events = offline().watch()
+                self.assertEqual(next(events), ("block", {}))
+                self.assertRaisesRegex(quipu.BadResponse, "an event is malformed", next, events)
+
     def test_a_failure_from_an_older_node_names_no_operation(self) -> None:
         signed = offline().sign(PUT, lifetime=1)
         result = {"id": quipu.transaction_id(signed), "status": "failed", "reason": "not_permitted"}
@@ -108,19 +145,67 @@ class Pipelining(unittest.TestCase):
         self.assertEqual(outcomes[1:], [12 // n for n in range(1, 12)])
         self.assertEqual(len(threads), 4)
 
+    def test_a_generator_may_reuse_its_list(self) -> None:
+        def transactions() -> Iterator[list[Any]]:
+            operations: list[Any] = []
+            for key in "abc":
+                operations[:] = [quipu.delete(key)]
+                yield operations
+
+        with mock.patch("quipu.Client.submit", side_effect=lambda operation, **_: operation):
+            self.assertEqual(offline().submit_many(transactions()), [quipu.delete(key) for key in "abc"])
+
     def test_the_rest_is_not_sent_once_the_network_is_down(self) -> None:
         with mock.patch("quipu.PATIENCE", 0):
             outcomes = offline().submit_many([PUT] * 10, window=1)
         self.assertEqual([type(outcome).__name__ for outcome in outcomes], ["Unreachable"] * 8 + ["NotSent"] * 2)
 
 
+def released(version: str) -> dict[str, bytes]:
+    """The files of the fixture that the release wrote in a chain format."""
+    with tarfile.open(FIXTURES / f"format-{version}.tar.gz") as archive:
+        return {item.name: archive.extractfile(item).read() for item in archive if item.isfile()}
+
+
+def mutated(rng: random.Random, data: bytes, true_entries: list[Any]) -> bytes:
+    """A proof with random bytes replaced, or a well-formed one with parts of other true proofs."""
+    if rng.random() < 0.4:
+        start = rng.randrange(len(data))
+        return data[:start] + rng.randbytes(rng.randrange(4)) + data[start + rng.randrange(4) :]
+    proof = quipu.verify.decode(quipu.verify.StateProof, data)
+    for _ in range(rng.randint(1, 2)):
+        index, other = rng.randrange(len(proof.shown)), rng.choice(true_entries)
+        own = proof.shown[index]
+        variants = [other, other._replace(value=None), own._replace(value=other.value), own._replace(held=other.held)]
+        replacement = rng.sample([own, *variants], rng.randint(len(proof.shown) == 1, 2))
+        proof.shown[index : index + 1] = replacement
+    return quipu.verify.encode(quipu.verify.StateProof, proof)
+
+
 class ReleasedProofs(unittest.TestCase):
+    def test_a_mutated_proof_is_refused_or_still_true(self) -> None:
+        files, genesis = released("2"), Path(self.enterContext(tempfile.TemporaryDirectory())) / "genesis.toml"
+        genesis.write_bytes(files["genesis.toml"])
+        records = [json.loads(line) for line in files["expected/proofs.ndjson"].splitlines()]
+        proofs = [(files[record["arguments"][2]], record["output"][0]) for record in records]
+        true_entries = [item for data, _ in proofs for item in quipu.verify.decode(quipu.verify.StateProof, data).shown]
+        for seed in range(200 if os.environ.get("QUIPU_TEST_QUICK") else 4000):
+            data, expected = proofs[seed % len(proofs)]
+            data = mutated(random.Random(seed), data, true_entries)
+            asked, entries = expected["asked"], expected["entries"]
+            with self.subTest(seed=seed), contextlib.suppress(quipu.Wrong):
+                if "key" in asked:
+                    proven = quipu.verify_proof(data, genesis, asked["key"], at=expected["height"])
+                    [entry] = entries or [{"value": None, "version": None}]
+                    self.assertEqual(proven[:2], (entry["value"], entry["version"]))
+                else:
+                    scan = quipu.verify_scan_proof(data, genesis, asked["prefix"], at=expected["height"])
+                    self.assertEqual(scan[:2], (entries[: len(scan.entries)], len(scan.entries) < len(entries)))
+
     def test_proofs_of_both_chain_formats_verify_only_for_their_question_and_network(self) -> None:
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        files = {}
+        files = {version: released(version) for version in "12"}
         for version in "12":
-            with tarfile.open(FIXTURES / f"format-{version}.tar.gz") as archive:
-                files[version] = {item.name: archive.extractfile(item).read() for item in archive if item.isfile()}
             (folder / version).write_bytes(files[version]["genesis.toml"])
         for version, other in ["12", "21"]:
             genesis = folder / version

@@ -5,9 +5,9 @@
 
 import { ed25519 } from "@noble/curves/ed25519.js";
 
-import { Wrong, fromHex, toHex } from "./encoding.js";
+import { Wrong, fromHex, networkId, toHex } from "./encoding.js";
 import { type MembershipBlock, type Operation, hash, readGenesis, signTransaction } from "./ledger.js";
-import { checkedNamespace, checkedOperations, describe, operationsOf, toBytes } from "./operations.js";
+import { checkedNamespace, checkedOperations, copyBatch, describe, operationsOf, toBytes } from "./operations.js";
 import { checkedWindow, pipeline } from "./pipeline.js";
 import { expectWholeProof } from "./proof.js";
 import { expectWholeReceipt } from "./receipt.js";
@@ -184,7 +184,7 @@ export class Client {
     this.#network ??= (await this.network()).network;
     const body = {
       version: 1,
-      network: fromHex(this.#network),
+      network: networkId(this.#network),
       sender: (this.#sender ??= ed25519.getPublicKey(this.#key)),
       nonce: crypto.getRandomValues(new Uint8Array(16)),
       expires_at: BigInt(this.#now() + Math.floor(lifetimeMs ?? this.#lifetimeMs ?? LIFETIME_MS)),
@@ -223,7 +223,7 @@ export class Client {
     transactions: Iterable<Operation | Operation[]>,
     { window = 32, ...options }: Signing & { wait?: Wait; window?: number } = {},
   ): Promise<(Result | Error)[]> {
-    const batch = [...transactions].map((item, index) => checkedOperations(item, `transaction ${index}`));
+    const batch = copyBatch(transactions);
     checkedWindow(window);
     // Checks the key and the options, and fetches the network's id, once for all transactions.
     if (batch.length > 0) await this.#sign([["delete", { namespace: "default", key: toBytes("-") }]], options);

@@ -101,6 +101,11 @@ export function fromHex(text: string): Uint8Array {
   return Uint8Array.from(text.match(/../g) ?? [], (digits) => parseInt(digits, 16));
 }
 
+export function networkId(digits: string): Uint8Array {
+  expect(digits.length === 64, `a network id must have 64 hex digits, not ${digits.length}`);
+  return fromHex(digits);
+}
+
 function varint(number: bigint): Uint8Array {
   const bytes = [];
   for (; number > 0x7fn; number >>= 7n) bytes.push(Number(number & 0x7fn) | 0x80);

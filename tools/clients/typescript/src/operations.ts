@@ -76,6 +76,21 @@ export function checkedOperations(given: Operation | Operation[], what = "the tr
   throw new TypeError(`operation ${index} of ${what} must come from put(), remove() or require(), not be a ${type}`);
 }
 
+/** Checks and copies each item before the next is requested, because a generator may reuse its array or buffers. */
+export function copyBatch(transactions: Iterable<Operation | Operation[]>): Operation[][] {
+  const batch: Operation[][] = [];
+  for (const item of transactions) batch.push(deepCopy(checkedOperations(item, `transaction ${batch.length}`)));
+  return batch;
+}
+
+/** `structuredClone` would copy the whole buffer behind each `Uint8Array`, however large. */
+function deepCopy<T>(value: T): T {
+  if (typeOf(value) === "Uint8Array") return new Uint8Array(value as Uint8Array) as T;
+  if (Array.isArray(value)) return value.map(deepCopy) as T;
+  if (typeOf(value) !== "Object") return value;
+  return Object.fromEntries(Object.entries(value as object).map(([name, item]) => [name, deepCopy(item)])) as T;
+}
+
 /** The operations in a signed transaction. A newer node may accept an encoding that this client cannot read. */
 export function operationsOf(signed: Uint8Array): Operation[] {
   try {

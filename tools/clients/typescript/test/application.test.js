@@ -48,6 +48,26 @@ test("a pipeline sends nothing if an argument is wrong, and stops once the netwo
   assert.deepEqual([names, mock.callCount()], [[...Array(8).fill("Unsettled"), "NotSent", "NotSent"], 8]);
 });
 
+test("a generator may reuse its array and its buffer", async (t) => {
+  const client = offline();
+  t.mock.method(client, "submit", async ([[, { key, value }]]) => [key[0], value[0]]);
+  function* transactions() {
+    const [operations, buffer] = [[], Buffer.alloc(1)];
+    for (const number of [1, 2]) {
+      operations[0] = put(Uint8Array.of(number), buffer.fill(number));
+      yield operations;
+    }
+  }
+  assert.deepEqual(await client.submitMany(transactions()), [[1, 1], [2, 2]]);
+});
+
+test("a network id of the wrong length is named", async () => {
+  for (const network of ["", "abcd", "00".repeat(33)]) {
+    const signed = new Client(node, { key, network }).sign([put("k", "v")], { lifetimeMs: 1000 });
+    await assert.rejects(signed, /^Wrong: a network id must have 64 hex digits/);
+  }
+});
+
 test("a failure from an older node names no operation", () => {
   const { failedOperation, operation, message } = new Failed({ id: "1", reason: "not_permitted" }, [put("k", "v")]);
   assert.deepEqual([failedOperation, operation, message], [null, null, "transaction 1 had no effect: not_permitted"]);

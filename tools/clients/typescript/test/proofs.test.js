@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import { createHash } from "node:crypto";
 import { readFileSync } from "node:fs";
 import test from "node:test";
 import { fileURLToPath } from "node:url";
@@ -127,6 +128,51 @@ test("a proof that is cut off or has any bit changed is refused", () => {
       for (const bytes of [changed, proof.subarray(0, place)]) {
         assert.throws(() => verifyProof(bytes, zero, "greeting", { at: height }), Wrong, `byte ${place}`);
       }
+    }
+  }
+});
+
+/**
+ * A proof with random bytes replaced, or a well-formed one with parts of other true proofs.
+ * @param {number} seed
+ * @param {Uint8Array} bytes
+ * @param {ReturnType<typeof StateProof.read>["shown"]} trueEntries
+ * @returns {Uint8Array}
+ */
+function mutated(seed, bytes, trueEntries) {
+  let count = 0;
+  const below = (limit) => createHash("sha256").update(`${seed} ${count++}`).digest().readUInt32LE() % limit;
+  if (below(5) < 2) {
+    const [start, inserted] = [below(bytes.length), Array.from({ length: below(4) }, () => below(256))];
+    return Uint8Array.from([...bytes.subarray(0, start), ...inserted, ...bytes.subarray(start + below(4))]);
+  }
+  const proof = decode(StateProof, bytes);
+  for (let edits = 1 + below(2); edits > 0; edits -= 1) {
+    const [index, other] = [below(proof.shown.length), trueEntries[below(trueEntries.length)]];
+    const own = proof.shown[index];
+    const parts = [own, other, { ...other, value: null }, { ...own, value: other.value }, { ...own, held: other.held }];
+    const length = Math.max(below(3), proof.shown.length === 1 ? 1 : 0);
+    proof.shown.splice(index, 1, ...Array.from({ length }, () => parts[below(parts.length)]));
+  }
+  return StateProof.write(proof);
+}
+
+test("a mutated proof is refused or still true", () => {
+  const { zero, proofs } = formats[1];
+  const trueEntries = proofs.flatMap(([proof]) => decode(StateProof, proof).shown);
+  for (let seed = 0; seed < (process.env.QUIPU_TEST_QUICK ? 100 : 2000); seed += 1) {
+    const [proof, { asked, entries, height: at }] = proofs[seed % proofs.length];
+    const bytes = mutated(seed, proof, trueEntries);
+    try {
+      if ("key" in asked) {
+        const { value, version } = verifyProof(bytes, zero, asked.key, { at });
+        assert.deepEqual([value, version], [entries[0]?.value ?? null, entries[0]?.version ?? null]);
+      } else {
+        const { entries: shown, more } = verifyScanProof(bytes, zero, asked.prefix, { at });
+        assert.deepEqual([shown, more], [entries.slice(0, shown.length), shown.length < entries.length]);
+      }
+    } catch (cause) {
+      if (!(cause instanceof Wrong)) throw new Error(`seed ${seed}`, { cause });
     }
   }
 });
