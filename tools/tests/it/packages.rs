@@ -139,6 +139,14 @@ fn python_project(network: &Network) -> Project {
 
 /// Installs the last commit as the manual says. Git writes symbolic links as plain files here, as it does on Windows.
 fn install_from_git(project: &Project) {
+    // pip makes a partial clone. From a shallow repository, git then starts fetches without end.
+    if project
+        .run("git -C \"$CHECKOUT\" rev-parse --is-shallow-repository")
+        .trim()
+        == "true"
+    {
+        return quipu_testkit::skip("pip cannot install from a shallow clone; run `git fetch --unshallow`");
+    }
     let no_links = "GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=core.symlinks GIT_CONFIG_VALUE_0=false";
     let url = format!("git+file://$CHECKOUT#subdirectory={PYTHON}");
     project.run("python3 -m venv --without-pip venv");
