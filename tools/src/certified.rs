@@ -14,9 +14,9 @@ use quipu_node::clock;
 use serde_json::{Value, json};
 
 use crate::failure::{Exit, Failure};
-use crate::scar;
 use crate::session::Session;
 use crate::value::{read_block_name, read_duration, time_text, with};
+use crate::{block, scar};
 
 /// Pause before the nodes are asked again whether a certificate has come.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -59,10 +59,16 @@ fn ago(age: Duration) -> TimeMs {
 /// Asks until a majority has signed what it takes to prove `what`.
 pub(crate) async fn ask(session: &Session, call: Call, wait: Duration, what: &str) -> Result<Answer, Failure> {
     let begun = Instant::now();
+    let mut is_first_attempt = true;
     loop {
         let left = wait.saturating_sub(begun.elapsed());
         match session.call(call.clone(), left).await? {
-            Answer::NotCertified if left > PAUSE => tokio::time::sleep(PAUSE).await,
+            Answer::NotCertified if left > PAUSE => {
+                if std::mem::take(&mut is_first_attempt) && matches!(call, Call::ProveState { .. }) {
+                    extend_new_chain(session, (left / 4).min(REFRESH_WAIT)).await;
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
             Answer::NotCertified => {
                 let text = format!("{what} is committed, but no majority has signed what came of it yet");
                 return Err(Failure::new(Exit::Unavailable, "not_certified", text).hint(
@@ -73,6 +79,27 @@ pub(crate) async fn ask(session: &Session, call: Call, wait: Duration, what: &st
             answer => return Ok(answer),
         }
     }
+}
+
+/// Asks for an empty block if no header commits to a state after the genesis yet. That is so on a new network without
+/// transactions, which would otherwise never get the block that a state proof needs.
+async fn extend_new_chain(session: &Session, wait: Duration) {
+    let newest = session.call(Call::Block { height: None }, wait).await;
+    if let Ok((Some(newest), _)) = newest.and_then(block::read)
+        && newest.block.header().executed.height == Height::ZERO
+    {
+        ask_for_block(session, newest.block.header().time.plus(1), wait).await;
+    }
+}
+
+/// Asks the leader for a block dated `time` or later. The caller's next request shows whether there is one.
+async fn ask_for_block(session: &Session, time: TimeMs, wait: Duration) {
+    // The leader adds a block to settle whether a transaction that expires at this time can still arrive.
+    let lookup = Call::Lookup {
+        id: TransactionId(Hash::ZERO),
+        expires_at: Some(time),
+    };
+    let _best_effort = session.call(lookup, wait).await;
 }
 
 /// The result of verifying a receipt or a proof that a node has sent.
@@ -97,12 +124,7 @@ pub(crate) async fn fetch_fresh<T>(
         && can_refresh
         && left() > PAUSE
     {
-        // The leader adds a block to settle whether a transaction that expires at this time can still arrive.
-        let lookup = Call::Lookup {
-            id: TransactionId(Hash::ZERO),
-            expires_at: Some(not_before.max(recently)),
-        };
-        let _next_fetch_shows_the_effect = session.call(lookup, left().min(REFRESH_WAIT)).await;
+        ask_for_block(session, not_before.max(recently), left().min(REFRESH_WAIT)).await;
         tokio::time::sleep(PAUSE).await;
         verdict = match fetch(left()).await {
             Err(_) if left() <= PAUSE => break,

@@ -84,7 +84,8 @@ impl Failure {
         } else {
             "file"
         };
-        Self::general(code, format!("{}: cannot {action} it: {error}", path.display()))
+        let name = quipu_ledger::shown::in_line(path.to_string_lossy().as_bytes());
+        Self::general(code, format!("{name}: cannot {action} it: {error}"))
     }
 
     /// A store could not be read for a reason outside it.

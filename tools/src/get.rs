@@ -98,7 +98,7 @@ impl Get {
             tell();
             let text = format!(
                 "there is no key '{}' in namespace '{namespace}' at height {height}",
-                self.key
+                shown::in_line(self.key.as_bytes())
             );
             return Err(Failure::new(Exit::NotFound, "not_found", text)
                 .hint("`quipu scan` lists the keys; `quipu history` tells whether it was deleted"));

@@ -49,7 +49,8 @@ impl History {
             if versions.is_empty() && self.after.is_none() {
                 self.reading.expect_namespace(&session, self.at).await?;
                 let until = self.at.map(|at| format!(" up to height {at}")).unwrap_or_default();
-                let text = format!("key '{}' was never written in namespace '{namespace}'{until}", self.key);
+                let key = in_line(self.key.as_bytes());
+                let text = format!("key '{key}' was never written in namespace '{namespace}'{until}");
                 return Err(Failure::new(Exit::NotFound, "not_found", text).hint("`quipu scan` lists the keys"));
             }
             let mut origins = Origins::new(&session, wait);

@@ -6,10 +6,11 @@ mod get;
 mod verify;
 
 use clap::Subcommand;
-use quipu_ledger::operation::{Condition, Namespace, Operation};
+use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::receipt::Proven;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::shown::in_line;
+use quipu_node::http::operations_json;
 use serde_json::{Value, json};
 
 use crate::certified;
@@ -17,7 +18,7 @@ use crate::cli::Global;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::tx::describe;
-use crate::value::{bytes_json, version_json, with};
+use crate::value::{bytes_json, with};
 
 /// Get and verify receipts, which prove a transaction to third parties offline.
 #[derive(Debug, Subcommand)]
@@ -53,35 +54,10 @@ fn proven_json(proven: &Proven) -> Value {
         "height": proven.version.height.to_string(),
         "position": proven.version.position.to_string(),
         "sender": body.sender.to_string(),
-        "operations": body.operations.iter().map(operation_json).collect::<Vec<_>>(),
+        "operations": operations_json(&body.operations),
         "memo": bytes_json(&body.memo),
     });
     with(json, certified::fields(&proven.certified))
-}
-
-/// An operation, as every verb writes it.
-pub(crate) fn operation_json(operation: &Operation) -> Value {
-    let of = |kind: &str, namespace: &Namespace, key: &[u8]| {
-        let namespace = namespace.to_string();
-        json!({"kind": kind, "namespace": namespace, "key": bytes_json(key)})
-    };
-    match operation {
-        Operation::Put { namespace, key, value } => with(of("put", namespace, key), [("value", bytes_json(value))]),
-        Operation::Delete { namespace, key } => of("delete", namespace, key),
-        Operation::Require {
-            namespace,
-            key,
-            condition,
-        } => {
-            let condition = match condition {
-                Condition::Absent => json!("absent"),
-                Condition::Present => json!("present"),
-                Condition::Version(version) => json!({"version": version_json(*version)}),
-                Condition::Value(value) => json!({"value": bytes_json(value)}),
-            };
-            with(of("require", namespace, key), [("condition", condition)])
-        }
-    }
 }
 
 fn operation_text(operation: &Operation) -> String {

@@ -16,6 +16,7 @@ use crate::get::{Reading, entry_json};
 use crate::output::Output;
 use crate::proof::{Proven, Proving, not_yet};
 use crate::session::{READ_TIMEOUT, Session};
+use crate::tx::describe::quoted;
 use crate::value::{bytes_json, read_bytes, with};
 
 /// List the keys that start with a prefix, in order, from the state at one height.
@@ -91,6 +92,12 @@ impl Scan {
         }
         if let Some(proven) = &found.proven {
             output.note(proven.note());
+            let unlisted = proven.state.entries.len().saturating_sub(found.entries.len());
+            if unlisted > 0 {
+                output.note(format_args!(
+                    "the proven keys at or after --end are not listed: {unlisted}"
+                ));
+            }
         }
         if let Some(next) = &found.next {
             output.note(format_args!("there is more: {}", self.continuation(next, found.height)));
@@ -133,10 +140,9 @@ impl Scan {
         range.end = self.end.as_ref().map(read).transpose()?;
         range.reverse = self.reverse;
         let after = match &self.after_hex {
-            Some(text) => Some(
-                hex::decode(text)
-                    .map_err(|error| Failure::usage(format!("--after-hex '{text}' is not hex: {error}")))?,
-            ),
+            Some(text) => Some(hex::decode(text).map_err(|error| {
+                Failure::usage(format!("--after-hex {} is not hex: {error}", quoted(text.as_bytes())))
+            })?),
             None => self.after.as_ref().map(read).transpose()?,
         };
         if !self.proving.proof {

@@ -15,6 +15,7 @@ use quipu_node::config::Contact;
 use serde_json::{Value, json};
 
 use crate::failure::Failure;
+use crate::tx::describe::quoted;
 
 /// Bytes in JSON: text, or `{"hex": "..."}`.
 pub(crate) fn bytes_json(bytes: &[u8]) -> Value {
@@ -46,7 +47,8 @@ pub(crate) fn time_text(time: TimeMs) -> String {
 pub(crate) fn read_bytes(text: &str, hex: bool) -> Result<Vec<u8>, Failure> {
     if hex {
         return hex::decode(text).map_err(|error| {
-            Failure::usage(format!("'{text}' is not hex: {error}")).hint("leave --hex away to give it as text")
+            Failure::usage(format!("{} is not hex: {error}", quoted(text.as_bytes())))
+                .hint("leave --hex away to give it as text")
         });
     }
     Ok(text.as_bytes().to_vec())

@@ -9,11 +9,11 @@ use quipu_ledger::membership::MembershipRecord;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::vote::SignatureEntry;
+use quipu_node::http::operations_json;
 use serde_json::{Value, json};
 
 use crate::block::Executed;
 use crate::genesis::{membership_json, node_json};
-use crate::receipt::operation_json;
 use crate::value::{bytes_json, time_text, with};
 
 /// Writes the line of a block.
@@ -67,7 +67,7 @@ fn of(transaction: &SignedTransaction, outcome: Option<&Outcome>) -> Value {
         "sender": body.sender.to_string(),
         "nonce": hex::encode(body.nonce),
         "expires_at": time_text(body.expires_at),
-        "operations": body.operations.iter().map(operation_json).collect::<Vec<_>>(),
+        "operations": operations_json(&body.operations),
         "memo": bytes_json(&body.memo),
         "signature": signature(transaction.signature()),
     })

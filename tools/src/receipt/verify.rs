@@ -12,7 +12,6 @@ use quipu_ledger::limits::MAX_RECEIPT_BYTES;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::receipt::{Proven, Receipt};
 use quipu_ledger::result::Outcome;
-use quipu_ledger::shown::in_line;
 use serde_json::json;
 
 use super::{proven_json, proven_text};
@@ -65,7 +64,7 @@ impl Verify {
                 let (hash, namespace, key) = find_hash(&proven, path)?;
                 let name = input::name(path);
                 let found = json!({"file": name, "hash": hash, "namespace": namespace, "key": bytes_json(key)});
-                let (name, key) = (in_line(name.as_bytes()), describe::quoted(key));
+                let key = describe::quoted(key);
                 let text =
                     format!("{text}\nfile          {name} has the hash that is stored under {key} in {namespace}");
                 output.data(&with(json, [("matched", found)]), text)

@@ -11,7 +11,7 @@ use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::client::Client;
-use quipu_node::client_protocol::Receipt;
+use quipu_node::client_protocol::{Receipt, Rejection};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -235,6 +235,15 @@ impl Run<'_> {
                     Outcome::Applied => (&mut summary.applied, None),
                     Outcome::Failed(reason) => (&mut summary.failed, Some(describe::reason(reason, operations))),
                 }
+            }
+            // Unlike other rejections, this one ends with time, and a saved transaction can then be submitted again.
+            Fate::Rejected(rejection @ Rejection::ExpiryTooFar { expires_at, latest }) => {
+                let minutes = expires_at.get().saturating_sub(latest.get()).div_ceil(60_000);
+                let reason = describe::rejection(rejection, operations);
+                (
+                    &mut summary.failed,
+                    Some(format!("{reason}; it becomes valid in {minutes} min")),
+                )
             }
             Fate::Rejected(rejection) => (&mut summary.failed, Some(describe::rejection(rejection, operations))),
             Fate::Never => (

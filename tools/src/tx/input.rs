@@ -4,16 +4,17 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use quipu_ledger::shown::in_line;
 use quipu_node::client::file_hash;
 
 use crate::failure::Failure;
 
-/// The input as messages name it.
+/// The input as messages name it, with control characters escaped.
 pub(crate) fn name(path: &Path) -> String {
     if path == "-" {
         "standard input".to_owned()
     } else {
-        path.display().to_string()
+        in_line(path.to_string_lossy().as_bytes())
     }
 }
 

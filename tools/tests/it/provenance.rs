@@ -228,6 +228,13 @@ fn operations_are_listed_and_the_failed_one_is_named() {
         assert_eq!(keys[1], json!({"kind": "require", "namespace": "default", "key": "a"}));
     }
 
+    let receipt = node.json(&format!("receipt get {} --out receipt", text(&applied["id"])));
+    let released = json!([
+        {"kind": "require", "namespace": "default", "key": "a", "condition": {"value": "secret"}},
+        {"kind": "put", "namespace": "default", "key": "\x1b[2J\t0", "value": {"hex": "ff"}},
+    ]);
+    assert_eq!(json!(receipt["operations"].as_array().unwrap()[1..3]), released);
+
     let entry = &node.json("history a")["entries"][0];
     assert_eq!(entry, &node.get("/v1/history/default/a")["entries"][0]);
     let outlines = entry["operations"].as_array().unwrap();

@@ -6,7 +6,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use serde_json::Value;
+use quipu_genesis::development::ORGANISATION;
+use serde_json::{Value, json};
 
 use crate::organisations;
 use crate::run::network::Network;
@@ -146,6 +147,12 @@ fn a_printed_continuation_works_for_every_key_and_keeps_the_height() {
     ] {
         assert_eq!(follow(&network, command, || ()), ["2", "3"], "{command}");
     }
+    let bounded = in_shell(&network, "scan --after '#' --end hex:ff --proof").expect(0);
+    assert!(
+        bounded.err.contains("at or after --end are not listed"),
+        "{}",
+        bounded.err
+    );
     for (options, message) in [("--reverse", "ascending order"), ("--end k --out p", "would reveal")] {
         let refused = in_shell(&network, &format!("scan --proof {options}")).expect(2);
         assert!(refused.err.contains(message), "{}", refused.err);
@@ -263,6 +270,10 @@ fn an_event_says_whether_its_transaction_is_certified() {
     let data = lines.find_map(|line| line.strip_prefix("data: ").map(str::to_owned));
     let event: Value = serde_json::from_str(&data.unwrap()).unwrap();
     assert_eq!(event["certified"], true, "{event}");
+
+    let block = get(node, &format!("/v1/blocks/{}", text(&event["height"])), 200);
+    let fields = ["time", "member", "organisation", "failed_operation"].map(|name| event.get(name).unwrap());
+    assert_eq!(json!(fields), json!([block["time"], "client", ORGANISATION, null]));
 }
 
 #[test]
@@ -270,7 +281,7 @@ fn a_missing_namespace_is_named_and_a_removed_one_stays_readable() {
     let network = Network::up(1);
     let node = &network.status()[0];
     let run = |line: &str| in_shell(&network, line);
-    run("tx put proven 1 --wait certified").expect(0);
+    // The chain has no transaction yet, so the first proof needs a new block.
     for read in [
         "scan",
         "get k",

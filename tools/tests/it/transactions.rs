@@ -82,6 +82,26 @@ fn deletes_and_lists_of_operations_are_atomic_and_name_what_failed() {
 }
 
 #[test]
+fn errors_escape_keys_values_and_file_names() {
+    let network = Network::up(1);
+    let id = text(&run(&network, "tx put a 1").expect(0).json()["id"]);
+    run(&network, &format!("receipt get {id} --out receipt")).expect(0);
+    fs::write(network.path("\x1b[2J"), "\x1b[2J".repeat(1000)).unwrap();
+    let lines = [
+        "get \x1b[2J",
+        "history \x1b[2J",
+        "scan --after-hex \x1b[2J",
+        "tx apply \x1b[2J",
+        "tx put --hex 61 --value-file \x1b[2J",
+        "tx put a --hash-file missing\x1b[2J",
+        "receipt verify receipt --genesis genesis.toml --file \x1b[2J",
+    ];
+    let errors = lines.map(|line| run_text(&network, line).err);
+    let is_escaped = |error: &&String| error.contains("\\u{1b}[2J") && !error.contains('\x1b') && error.len() < 500;
+    assert_eq!(errors.iter().filter(is_escaped).count(), lines.len(), "{errors:#?}");
+}
+
+#[test]
 fn transactions_signed_offline_take_effect_only_when_they_are_submitted() {
     let network = Network::up(1);
     let offline = tempfile::tempdir().unwrap();
@@ -111,7 +131,8 @@ fn transactions_signed_offline_take_effect_only_when_they_are_submitted() {
     let later = sign("put c 3 --expires-in 2h", "later");
     let [from, until] = ["valid_from", "expires_at"].map(|name| text(&later[name]).parse::<u64>().unwrap());
     assert_eq!(until - from, 600_000);
-    run(&network, "tx submit later").expect(6);
+    let (_, early) = run(&network, "tx submit later").expect(6).error();
+    assert!(early.contains("; it becomes valid in 110 min"), "{early}");
     run(&network, "tx put c 3 --offline").expect(2);
     run(&network, "tx put c 3 --offline --save c --wait certified").expect(2);
 
