@@ -134,3 +134,34 @@ pub(super) fn short_list<T>(items: &[T], separator: &str, text: impl Fn(&T) -> S
     }
     parts.join(separator)
 }
+
+#[cfg(test)]
+mod tests {
+    use quipu_crypto::id::NetworkId;
+    use quipu_crypto::key::SecretKey;
+    use quipu_ledger::operation::Namespace;
+
+    use super::*;
+    use crate::tx::sign::Signer;
+
+    #[test]
+    fn a_sender_that_was_not_a_member_has_a_key_and_no_names() {
+        let key = SecretKey::from_seed([9; 32]);
+        let sender = key.public().to_string();
+        let signer = Signer::with(NetworkId::default(), key, std::time::Duration::ZERO);
+        let delete = Operation::Delete {
+            namespace: Namespace::new("default").unwrap(),
+            key: b"a".to_vec(),
+        };
+        let origin = Origin {
+            time: TimeMs(7),
+            transaction: signer.sign(vec![delete], Vec::new()).unwrap(),
+            member: None,
+        };
+        assert_eq!(origin.sender_text(), format!("{sender} (not a member)"));
+        assert_eq!(
+            with(json!({}), Origin::fields(Some(&origin))),
+            json!({"time": "7", "sender": sender, "member": null, "organisation": null})
+        );
+    }
+}
