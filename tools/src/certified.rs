@@ -65,7 +65,7 @@ pub(crate) async fn ask(session: &Session, call: Call, wait: Duration, what: &st
         match session.call(call.clone(), left).await? {
             Answer::NotCertified if left > PAUSE => {
                 if std::mem::take(&mut is_first_attempt) && matches!(call, Call::ProveState { .. }) {
-                    extend_new_chain(session, (left / 4).min(REFRESH_WAIT)).await;
+                    extend_new_chain(session, left.div_f32(4.0).min(REFRESH_WAIT)).await;
                 }
                 tokio::time::sleep(PAUSE).await;
             }
