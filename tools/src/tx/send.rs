@@ -1,7 +1,7 @@
 //! Signs one transaction, and either sends it and reports its outcome or, offline, only saves it.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use quipu_crypto::id::{TimeMs, TransactionId};
@@ -16,6 +16,7 @@ use super::settle::{Fate, settle_as};
 use super::sign::Signer;
 use super::wait::{Wait, Waited};
 use super::{describe, outcome_text, receipt_done, receipt_json, without_effect};
+use crate::chain_time;
 use crate::cli::{Global, Identity};
 use crate::failure::{Exit, Failure};
 use crate::output::Output;
@@ -126,9 +127,9 @@ impl Sending {
         Ok(())
     }
 
-    /// Signs, saves and sends the transaction. It is signed a second time if its expiry was rejected because
-    /// - a certified block is past the expiry though the clock is not, so it can never be executed, or
-    /// - the default lifetime came from the genesis, and the network has lowered its maximum since.
+    /// Signs, saves and sends the transaction. It is signed a second time only if the first can never be executed,
+    /// because a certified block is past its expiry. One whose expiry is too far ahead becomes valid later, so the
+    /// maximum lifetime is looked up before signing.
     async fn send(
         &self,
         session: &Session,
@@ -136,23 +137,22 @@ impl Sending {
         output: Output,
         operations: &[Operation],
     ) -> Result<(TransactionId, Fate), Failure> {
-        let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        let (started, timeout) = (Instant::now(), global.timeout.unwrap_or(SUBMIT_TIMEOUT));
+        let mut signer = Signer::new(session, self.expires_in);
+        let lookup_wait = timeout.checked_div(4).unwrap_or_default().min(chain_time::WAIT);
+        signer.follow_max_lifetime(session, lookup_wait).await;
+        let wait = timeout.saturating_sub(started.elapsed());
         let send = async |signer: &Signer| {
             let transaction = self.sign(session, signer, operations)?;
             let fate = settle_as(&session.client, &transaction, wait, true).await?;
             Ok::<_, Failure>((transaction, fate))
         };
-        let mut signer = Signer::new(session, self.expires_in);
         let (mut transaction, mut fate) = send(&signer).await?;
         let expires_at = transaction.body().expires_at;
-        let should_sign_again = match fate {
-            Fate::Rejected(Rejection::Expired { .. }) => {
-                clock::wall() < expires_at && signer.follow_chain_time(session, output).await >= Some(expires_at)
-            }
-            Fate::Rejected(Rejection::ExpiryTooFar { .. }) => signer.follow_max_lifetime(session).await,
-            _ => false,
-        };
-        if should_sign_again {
+        if matches!(fate, Fate::Rejected(Rejection::Expired { .. }))
+            && clock::wall() < expires_at
+            && signer.follow_chain_time(session, output).await >= Some(expires_at)
+        {
             if let Some(path) = &self.save {
                 std::fs::remove_file(path).map_err(|error| Failure::file(path, "replace", &error))?;
             }

@@ -49,22 +49,23 @@ impl Signer {
     /// Asks for the chain's time. If that is ahead of this machine's clock, warns, counts lifetimes from it from now on
     /// and returns it. Also calls [`Self::follow_max_lifetime`].
     pub(crate) async fn follow_chain_time(&mut self, session: &Session, output: Output) -> Option<TimeMs> {
-        let (ahead, _) = tokio::join!(chain_time::if_ahead(session, output), self.follow_max_lifetime(session));
+        let wait = session.timeout.unwrap_or(chain_time::WAIT);
+        let (ahead, ()) = tokio::join!(
+            chain_time::if_ahead(session, output),
+            self.follow_max_lifetime(session, wait)
+        );
         self.chain_time = ahead?;
         Some(self.chain_time)
     }
 
-    /// Shortens a default lifetime if the network has lowered its maximum since the genesis. Returns whether it did.
-    pub(super) async fn follow_max_lifetime(&mut self, session: &Session) -> bool {
-        if !self.has_default_lifetime {
-            return false;
+    /// Shortens a default lifetime if the network has lowered its maximum since the genesis.
+    pub(super) async fn follow_max_lifetime(&mut self, session: &Session, wait: Duration) {
+        if self.has_default_lifetime
+            && let Some(membership) = session.membership(Consistency::Local, wait).await
+        {
+            let half = Duration::from_millis(membership.parameters.max_lifetime_ms / 2);
+            self.lifetime = self.lifetime.min(half);
         }
-        let wait = session.timeout.unwrap_or(chain_time::WAIT);
-        let membership = session.membership(Consistency::Local, wait).await;
-        let half = membership.map(|membership| Duration::from_millis(membership.parameters.max_lifetime_ms / 2));
-        let shorter = half.filter(|half| *half < self.lifetime);
-        self.lifetime = shorter.unwrap_or(self.lifetime);
-        shorter.is_some()
     }
 
     /// Signs with this key for this network.
