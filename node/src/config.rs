@@ -46,7 +46,7 @@ const MIB: usize = 1024 * 1024;
 pub struct ConfigFile {
     /// UDP address to listen on for peers and clients. `[::]:PORT` listens on every interface, with IPv4 and IPv6.
     pub listen: SocketAddr,
-    /// Log filter, as in `RUST_LOG`.
+    /// Log filter, as in `RUST_LOG`. `run` and `config check` warn about a mistyped level such as `warning`.
     #[serde(default = "default_log")]
     pub log: String,
     /// `text` or `json`.
