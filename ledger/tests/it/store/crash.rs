@@ -91,6 +91,8 @@ fn child_that_is_killed() {
     let (_, blocks) = chain();
     let store = Store::open_with(&dir, &tiny()).unwrap();
     let mut executor = Executor::open(&store).unwrap();
+    // The test harness has printed the test's name without ending the line.
+    println!();
     loop {
         let first = number(store.tip().height) + 1;
         let last = (first + first % 5).min(blocks.len() - 1);
@@ -114,7 +116,10 @@ fn nothing_acknowledged_is_lost_and_what_is_derived_fits_together() {
     let mut model = Model::new(&blocks[0]);
     drop(create(dir.path(), &blocks[0]));
     let (mut acknowledged, mut replayed, mut rounds) = (0, 0, 0);
-    while acknowledged < blocks.len() - 1 {
+    // The last round starts a child that has nothing left to write. That also happens if one outruns its kill.
+    let mut is_last_round = false;
+    while !is_last_round {
+        is_last_round = acknowledged == blocks.len() - 1;
         rounds += 1;
         let mut child = spawn("store::crash::child_that_is_killed", dir.path());
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
@@ -124,6 +129,7 @@ fn nothing_acknowledged_is_lost_and_what_is_derived_fits_together() {
                 acknowledged = height.parse().unwrap();
             }
             if line == "done" {
+                acknowledged = blocks.len() - 1;
                 break;
             }
         }
