@@ -54,11 +54,16 @@ fn every_command_works_on_a_store_with_more_level_0_tables_than_open_files() {
         store.write_log(&[LogChange::Restore(block.clone())], false).unwrap();
         store.flush().unwrap();
     }
+    // An export ends at the last block known to be final. The node may have stopped before its tip became final.
+    let unsettled = store.view().unwrap().height().get()..=store.tip().height.get();
+    let hash = |height| store.block_id(Height(height)).unwrap().unwrap().hash.to_string();
+    let hashes = Vec::from_iter(unsettled.map(hash));
     drop(store);
 
     let run = |words: &[&str]| with_file_limit(&network, 192, words);
-    let tip = run(&VERIFY).expect(0).json()["tip"].clone();
-    assert_eq!(run(&["export", "node1", "--out", "chain"]).expect(0).json()["tip"], tip);
+    assert_eq!(Some(&text(&run(&VERIFY).expect(0).json()["tip"])), hashes.last());
+    let exported = text(&run(&["export", "node1", "--out", "chain"]).expect(0).json()["tip"]);
+    assert!(hashes.contains(&exported), "{exported} is not one of {hashes:?}");
     let doctor = run(&["doctor", "node1"]).json();
     let mut checks = doctor["checks"].as_array().unwrap().iter();
     assert!(
