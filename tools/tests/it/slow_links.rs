@@ -71,14 +71,28 @@ fn blocks_that_take_seconds_to_reach_a_follower_are_sent_once() {
         loss: 0.0,
         bits_per_second: 1_000_000,
     };
-    let direct = ["a", "b"].map(|name| (name, init_behind(&mut site, &links, name, quality)));
+    let mut nodes = ["a", "b"].map(|name| (name, init_behind(&mut site, &links, name, quality)));
     site.found();
     site.start_all();
     let leader = site.leader();
-    let (_, direct) = direct.iter().find(|(name, _)| *name == leader).unwrap();
-    fill(&site, &format!("{}@{direct}", site.key(&leader)), 400);
-    // The values take 800 kB. The client may also send them to the follower, which forwards them.
-    assert!(links.bytes() < 4_000_000, "{} bytes crossed the links", links.bytes());
+    nodes.sort_by_key(|(name, _)| *name != leader);
+    let leadership = || Vec::from_iter(site.status().iter().map(|node| node["term"].clone()));
+    let terms = leadership();
+    // The client bypasses both links. It may resend to the follower, whose forwarded copies go the other way.
+    let contacts = nodes
+        .each_ref()
+        .map(|(name, direct)| format!("{}@{direct}", site.key(name)));
+    fill(&site, &contacts.join(" --contact "), 400);
+    // The values take 800 kB. After an election, blocks are rightly sent again.
+    let bytes = links.bytes(&nodes[0].1, &nodes[1].1);
+    println!(
+        "the leader sent {bytes} bytes; terms {terms:?}, then {:?}",
+        leadership()
+    );
+    assert!(
+        bytes < 4_000_000 || leadership() != terms,
+        "the leader sent {bytes} bytes"
+    );
 }
 
 #[test]

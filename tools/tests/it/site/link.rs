@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::net::UdpSocket;
@@ -25,8 +25,15 @@ pub(crate) struct Quality {
     pub(crate) bits_per_second: u64,
 }
 
-/// The relays, which stop when this is dropped.
-pub(crate) struct Links(Runtime, Arc<AtomicUsize>);
+/// Bytes that a relay was given for its node, and by its node.
+#[derive(Default)]
+struct Traffic {
+    inbound: AtomicUsize,
+    outbound: AtomicUsize,
+}
+
+/// The relays, which stop when this is dropped, and their traffic by the address of their node.
+pub(crate) struct Links(Runtime, Mutex<HashMap<String, Arc<Traffic>>>);
 
 impl Links {
     pub(crate) fn new() -> Self {
@@ -36,21 +43,22 @@ impl Links {
                 .enable_all()
                 .build()
                 .unwrap(),
-            Arc::default(),
+            Mutex::default(),
         )
     }
 
-    /// Bytes that were sent over all links.
-    pub(crate) fn bytes(&self) -> usize {
-        self.1.load(Ordering::Relaxed)
+    /// Bytes that one of two nodes has sent to the other, whichever of them dialled.
+    pub(crate) fn bytes(&self, from: &str, to: &str) -> usize {
+        let traffic = self.1.lock().unwrap();
+        traffic[from].outbound.load(Ordering::Relaxed) + traffic[to].inbound.load(Ordering::Relaxed)
     }
 
     /// Returns an address that leads to `node` over a link of this quality.
     pub(crate) fn to(&self, node: &str, quality: Quality) -> String {
         let front = self.0.block_on(bind());
         let address = front.local_addr().unwrap().to_string();
-        self.0
-            .spawn(relay(front, node.parse().unwrap(), quality, Arc::clone(&self.1)));
+        let traffic = Arc::clone(self.1.lock().unwrap().entry(node.to_owned()).or_default());
+        self.0.spawn(relay(front, node.parse().unwrap(), quality, traffic));
         address
     }
 }
@@ -61,11 +69,11 @@ async fn bind() -> Arc<UdpSocket> {
 }
 
 /// Gives each sender a socket of its own towards the node, so that the node's answers find their way back.
-async fn relay(front: Arc<UdpSocket>, node: SocketAddr, quality: Quality, bytes: Arc<AtomicUsize>) {
+async fn relay(front: Arc<UdpSocket>, node: SocketAddr, quality: Quality, traffic: Arc<Traffic>) {
     let mut senders: HashMap<SocketAddr, Direction> = HashMap::new();
     let mut buffer = vec![0; 65_536];
     while let Ok((length, sender)) = front.recv_from(&mut buffer).await {
-        bytes.fetch_add(length, Ordering::Relaxed);
+        traffic.inbound.fetch_add(length, Ordering::Relaxed);
         if let Some(direction) = senders.get_mut(&sender) {
             direction.send(&buffer[..length]);
             continue;
@@ -75,11 +83,11 @@ async fn relay(front: Arc<UdpSocket>, node: SocketAddr, quality: Quality, bytes:
         let mut requests = Direction::new(Arc::clone(&back), node, quality);
         requests.send(&buffer[..length]);
         senders.insert(sender, requests);
-        let bytes = Arc::clone(&bytes);
+        let traffic = Arc::clone(&traffic);
         tokio::spawn(async move {
             let mut buffer = vec![0; 65_536];
             while let Ok(length) = back.recv(&mut buffer).await {
-                bytes.fetch_add(length, Ordering::Relaxed);
+                traffic.outbound.fetch_add(length, Ordering::Relaxed);
                 answers.send(&buffer[..length]);
             }
         });
