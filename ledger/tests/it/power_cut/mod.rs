@@ -108,10 +108,9 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
         *by_cut.entry(failure.cut.name()).or_default() += 1;
     }
     eprintln!("acknowledged too early, found by: {by_cut:?}");
-    assert!(
-        by_cut.contains_key("killed") && by_cut.contains_key("synced"),
-        "{by_cut:?}"
-    );
+    assert!(by_cut.contains_key("synced"), "{by_cut:?}");
+    // A kill loses a started operation at so few boundaries that the quick tier's sample can miss them all.
+    assert!(by_tier(true, by_cut.contains_key("killed")), "{by_cut:?}");
 }
 
 /// The judge can tell: a batch that is written in pieces is seen in pieces.
