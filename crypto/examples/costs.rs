@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::key::SecretKey;
-use quipu_crypto::lattice::LatticeHash;
+use quipu_crypto::lthash::LatticeHash;
 use quipu_crypto::merkle;
 use quipu_crypto::signature::{Signature, SignedHash, verify, verify_batch, verify_each};
 

@@ -14,11 +14,11 @@ use quipu_crypto::signature;
 use quipu_ledger::block::HEADER_VERSION;
 use quipu_ledger::membership::{Membership, NamespaceRights, Organisation, Parameters};
 
+use crate::diagnostic::{Collector, Finding, Findings, Place, Problem};
 use crate::document::{Approval, GenesisDocument, ReadError};
-use crate::finding::{Collector, Finding, Findings, Place, Problem};
 use crate::genesis::Genesis;
 use crate::limits::{DEFAULT_CERTIFICATES, DEFAULT_MAX_LIFETIME_MS, DEFAULT_STATE_PROOFS};
-use crate::parties::OrganisationFile;
+use crate::party_files::OrganisationFile;
 
 /// Why a document was not signed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

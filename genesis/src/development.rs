@@ -8,9 +8,9 @@ use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_ledger::membership::{Grant, NamespaceRights, NodeRole};
 
 use crate::ceremony::{self, SignError};
+use crate::diagnostic::{Finding, Findings, Place};
 use crate::document::GenesisDocument;
-use crate::finding::{Finding, Findings, Place};
-use crate::parties::{NodeFile, OrganisationFile};
+use crate::party_files::{NodeFile, OrganisationFile};
 use crate::text;
 
 /// The organisation that runs everything.

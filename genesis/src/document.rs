@@ -12,11 +12,12 @@ use quipu_crypto::signature::Signature;
 use quipu_ledger::block::HEADER_VERSION;
 use quipu_ledger::membership::Membership;
 
-use crate::fields::{self, Fields};
+use crate::diagnostic::{Collector, Finding, Findings, Place};
 use crate::file::{self, FileError};
-use crate::finding::{Collector, Finding, Findings, Place};
 use crate::genesis::Genesis;
-use crate::{entries, rules, text, writer};
+use crate::parse::reader::Fields;
+use crate::parse::{reader, tables};
+use crate::{text, validate, writer};
 
 /// A genesis file: the definition of a network and the signatures under it. May be incomplete or wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +88,7 @@ impl GenesisDocument {
     /// [`Self::validate`] would have on the rest.
     pub fn parse(text: &str) -> Result<Self, Findings> {
         let mut findings = Collector::default();
-        let mut top = Fields::new(Place::top(), fields::parse(text)?, &mut findings);
+        let mut top = Fields::new(Place::top(), reader::parse(text)?, &mut findings);
         let mut document = Self {
             format: top.format(HEADER_VERSION, "format = 2")?,
             name: top
@@ -99,19 +100,19 @@ impl GenesisDocument {
                 .text_or_plain("time", "time = \"2026-11-23T12:00:00Z\"", text::read_time)
                 .unwrap_or_default(),
             membership: Membership {
-                parameters: entries::parameters(&mut top),
-                organisations: top.tables("organisation", entries::organisation),
-                members: top.tables("member", entries::member),
+                parameters: tables::parameters(&mut top),
+                organisations: top.tables("organisation", tables::organisation),
+                members: top.tables("member", tables::member),
                 namespaces: top
-                    .tables("namespace", entries::namespace)
+                    .tables("namespace", tables::namespace)
                     .into_iter()
                     .flatten()
                     .collect(),
-                nodes: top.tables("node", entries::node),
+                nodes: top.tables("node", tables::node),
                 next_slot: Slot::ZERO,
                 outgoing: Vec::new(),
             },
-            approvals: top.tables("approval", entries::approval),
+            approvals: top.tables("approval", tables::approval),
         };
         document.membership.next_slot = Membership::slot_after(&document.membership.nodes);
         top.finish();
@@ -146,7 +147,7 @@ impl GenesisDocument {
     /// What is wrong with the definition itself; says nothing on signatures.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
-        rules::check(self)
+        validate::check(self)
     }
 
     /// A document that presents `genesis`, not yet signed.

@@ -12,8 +12,8 @@ use quipu_ledger::membership::{Membership, MembershipRecord};
 use serde::Serialize;
 
 use crate::block;
+use crate::diagnostic::{Finding, Findings, Place, Problem};
 use crate::document::GenesisDocument;
-use crate::finding::{Finding, Findings, Place, Problem};
 
 /// What block 0 has beyond its membership and header, bytes, generously: lengths and variant numbers.
 const BLOCK_MARGIN: usize = 64;

@@ -38,19 +38,18 @@
 mod block;
 pub mod ceremony;
 pub mod development;
+pub mod diagnostic;
 pub mod document;
-mod entries;
-mod fields;
 pub mod file;
-pub mod finding;
 pub mod genesis;
 pub mod limits;
-pub mod parties;
-mod rules;
+mod parse;
+pub mod party_files;
 pub mod text;
+mod validate;
 mod writer;
 
+pub use diagnostic::{Finding, Findings, Place, Problem};
 pub use document::{Approval, GenesisDocument, ReadError};
-pub use finding::{Finding, Findings, Place, Problem};
 pub use genesis::Genesis;
-pub use parties::{NodeFile, OrganisationFile};
+pub use party_files::{NodeFile, OrganisationFile};

@@ -13,7 +13,7 @@ use quipu_crypto::signature::{SIGNATURE_LENGTH, Signature};
 use quipu_ledger::membership::{Grant, NodeRole};
 use quipu_ledger::operation::Namespace;
 
-use crate::finding::Problem;
+use crate::diagnostic::Problem;
 use crate::limits::{MAX_ADDRESS_BYTES, MAX_NAME_BYTES};
 
 /// Units of a lifetime, the largest first, and their milliseconds.
@@ -246,7 +246,7 @@ mod tests {
     use quipu_ledger::membership::Grant;
 
     use super::{check_address, read_grant, read_lifetime, read_time, write_grant, write_lifetime, write_time};
-    use crate::finding::Problem;
+    use crate::diagnostic::Problem;
 
     #[test]
     fn addresses_are_a_host_and_a_port() {

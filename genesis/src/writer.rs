@@ -9,7 +9,7 @@ use quipu_ledger::membership::{Member, Node, NodeRole, Parameters};
 use toml::Value;
 
 use crate::document::GenesisDocument;
-use crate::parties::{NodeFile, OrganisationFile, PARTY_FORMAT};
+use crate::party_files::{NodeFile, OrganisationFile, PARTY_FORMAT};
 use crate::text;
 
 const GENESIS: &str = "\

@@ -16,9 +16,11 @@ mod sync {
     pub(super) use std::sync::atomic::{AtomicUsize, Ordering};
 }
 
+pub use crew::{Alone, Crew};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{TimeMs, TransactionId};
-use quipu_crypto::lattice::LatticeHash;
+use quipu_crypto::lthash::LatticeHash;
+use run::{Plan, Ran, Slot};
 
 use crate::block::{Block, Executed};
 use crate::limits::REPLAY_PURGE_STEP_MS;
@@ -27,8 +29,6 @@ use crate::operation::Operation;
 use crate::result::{BlockResults, Reason, TransactionResult};
 use crate::state::{Digesting, Held, StateKey, StoredRef};
 use crate::transaction::{SignedTransaction, TransactionBody};
-pub use crew::{Alone, Crew};
-use run::{Plan, Ran, Slot};
 
 /// What execution reads: the state and the replay memory as they are before the block.
 pub trait StateView {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
-use super::rules::Rules;
+use super::safety::Rules;
 use super::state::{Leadership, Raft, Redraw, Stage, Tally};
 use crate::block::Block;
 use crate::engine::Settings;

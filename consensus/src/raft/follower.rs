@@ -7,7 +7,7 @@
 use quipu_crypto::id::{BlockId, Height, Slot};
 
 use super::log;
-use super::rules::Rules;
+use super::safety::Rules;
 use super::state::{Raft, Redraw, Stage};
 use crate::block::Block;
 use crate::message::{Accepted, Append, Message, Rejected};

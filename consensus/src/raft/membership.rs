@@ -8,7 +8,7 @@
 
 use quipu_crypto::id::{Height, Slot};
 
-use super::rules::Rules;
+use super::safety::Rules;
 use super::state::Raft;
 use crate::block::{Block, Configuration};
 use crate::engine::Change;

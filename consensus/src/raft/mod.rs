@@ -4,29 +4,29 @@
 //! out before everything that waits for it.
 //! Leaves safety's decisions to `rules`, the arithmetic to `quorum`.
 
-mod departure;
+mod amnesia;
 mod election;
-mod evidence;
+mod equivocation;
 mod follower;
-mod hello;
-mod horizon;
 mod log;
 mod membership;
-mod memory;
-mod pace;
-mod participation;
+mod peer_watermarks;
 mod persistence;
 mod progress;
-mod read;
-mod recovery;
+mod read_index;
+mod removal;
 mod repair;
 mod replication;
-mod rules;
+mod safety;
 mod signing;
+mod stall_detector;
+mod startup;
+mod startup_handshake;
 mod state;
 mod step;
+mod term_limit;
 mod transfer;
 mod vote;
 
-pub use rules::{RaftRules, Rules};
+pub use safety::{RaftRules, Rules};
 pub use state::Raft;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quipu_crypto::id::{BlockId, Height, Slot};
 
-use super::rules::Rules;
+use super::safety::Rules;
 use crate::input::{PersistSeq, Tick};
 use crate::message::Promise;
 use crate::output::{Halt, LogOperation, Output};

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot};
 
-use super::rules::Rules;
+use super::safety::Rules;
 use super::state::Raft;
 use crate::block::Block;
 use crate::input::{FetchId, Tick};

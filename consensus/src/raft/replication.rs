@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
-use super::departure::Departure;
 use super::log;
-use super::pace::Pace;
 use super::progress::{Flow, Progress};
-use super::read::Reads;
-use super::rules::Rules;
+use super::read_index::Reads;
+use super::removal::Departure;
+use super::safety::Rules;
 use super::signing::Request;
+use super::stall_detector::Pace;
 use super::state::{Leadership, Raft, Stage};
 use crate::block::Block;
 use crate::engine::Engine;

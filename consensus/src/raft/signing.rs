@@ -8,7 +8,7 @@
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Term};
 
-use super::rules::Rules;
+use super::safety::Rules;
 use super::state::{Raft, Stage};
 use crate::block::Block;
 use crate::input::{PersistSeq, Tick};

@@ -8,20 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term};
 
-use super::departure::Departure;
-use super::evidence::Suspects;
-use super::horizon::Horizon;
+use super::equivocation::Suspects;
 use super::log::{self, Log};
 use super::membership::Membership;
-use super::memory::Memory;
-use super::pace::Pace;
-use super::participation::Participation;
+use super::peer_watermarks::Memory;
 use super::persistence::Writes;
 use super::progress::Progress;
-use super::read::Reads;
+use super::read_index::Reads;
+use super::removal::Departure;
 use super::repair::Repairs;
-use super::rules::Rules;
+use super::safety::Rules;
 use super::signing::{Request, Signatures};
+use super::stall_detector::Pace;
+use super::startup::Participation;
+use super::term_limit::Horizon;
 use crate::block::Block;
 use crate::engine::{Restored, Settings};
 use crate::input::{Entropy, FetchId, SessionId, Tick};

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{Height, Slot};
 
-use super::participation::Participation;
 use super::progress::Progress;
-use super::rules::Rules;
+use super::safety::Rules;
+use super::startup::Participation;
 use super::state::{Raft, Stage};
 use crate::block::Block;
 use crate::engine::{Change, Engine, PeerStatus, Proposal, Role, Status};

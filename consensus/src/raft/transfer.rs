@@ -5,7 +5,7 @@
 
 use quipu_crypto::id::{Height, Slot};
 
-use super::rules::Rules;
+use super::safety::Rules;
 use super::state::{Raft, Stage, Transfer};
 use crate::block::Block;
 use crate::message::{Message, TimeoutNow};

@@ -6,7 +6,7 @@
 
 use quipu_crypto::id::{BlockId, Slot, Term};
 
-use super::rules::Rules;
+use super::safety::Rules;
 use super::state::{Raft, Redraw, Stage};
 use crate::block::Block;
 use crate::message::{Message, VoteAnswer, VoteRequest, VoteSignature};

@@ -9,7 +9,7 @@ use quipu_crypto::id::Slot;
 use super::checkers::{Verdict, Violation};
 use super::coverage::Sight;
 use super::faults::Fault;
-use super::participant::{Effect, Event, Participant};
+use super::process::{Effect, Event, Participant};
 use super::trace::Kind;
 use super::world::{Chore, Happening, Node, World, view};
 use crate::engine::{Role, Status};

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use super::faults::Fault;
-use super::participant::Participant;
+use super::process::Participant;
 use super::random::Random;
 use crate::input::{Entropy, PersistSeq};
 

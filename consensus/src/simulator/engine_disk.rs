@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
 use super::block::SimulatedBlock;
-use super::participant::{Damage, Link};
+use super::process::{Damage, Link};
 use crate::block::Configuration;
 use crate::input::{FetchId, Input};
 use crate::message::Promise;

@@ -10,11 +10,11 @@ use quipu_crypto::id::{BlockId, Height, Incarnation, Slot};
 
 use super::block::SimulatedBlock;
 use super::certificates::{Certificates, Statement};
+use super::contracts::Duties;
 use super::coverage::Sight;
-use super::duties::Duties;
 pub use super::engine_disk::EngineDisk;
 use super::engine_disk::{Load, place};
-use super::participant::{Claim, Damage, Effect, Event, Link, Participant};
+use super::process::{Claim, Damage, Effect, Event, Link, Participant};
 use crate::block::Configuration;
 use crate::engine::{Engine, Restored, Settings, Status};
 use crate::input::{Entropy, Input, PersistSeq, ReadTicket, SessionId, Tick};

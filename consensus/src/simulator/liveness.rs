@@ -12,7 +12,7 @@ use quipu_crypto::id::{Height, Slot, Term};
 
 use super::coverage::Sight;
 use super::faults::Fault;
-use super::participant::{Event, Participant};
+use super::process::{Event, Participant};
 use super::run::Run;
 use super::world::{Chore, Happening, Node};
 use crate::engine::{Role, Status};

@@ -3,16 +3,17 @@
 //! Invariant: seed and options determine a run to the last bit; its hash covers every event, effect and status.
 //! Leaves what a fault does to `strike`, and the demands of the second phase to `liveness`.
 
+use quipu_crypto::id::Slot;
+
 use super::checkers::Violation;
 use super::coverage::Coverage;
 use super::faults::{Dose, Fault};
-use super::participant::{Event, Participant};
+use super::process::{Event, Participant};
 use super::trace::Trace;
 use super::world::{Chore, Happening, World};
 use crate::block::Configuration;
 use crate::engine::Role;
 use crate::input::Entropy;
-use quipu_crypto::id::Slot;
 
 /// How a network is run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

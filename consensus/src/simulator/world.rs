@@ -14,7 +14,7 @@ use super::coverage::Coverage;
 use super::disk::Disk;
 use super::faults::{Fault, Faults};
 use super::network::Network;
-use super::participant::{Event, Participant};
+use super::process::{Event, Participant};
 use super::random::Random;
 use super::run::Options;
 use super::trace::{Kind, Trace};

@@ -6,16 +6,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::network::{SETTINGS, voters};
 use quipu_consensus::engine::{Role, Settings};
 use quipu_consensus::input::{Entropy, PersistSeq, SessionId, Tick};
 use quipu_consensus::output::LogOperation;
 use quipu_consensus::raft::RaftRules;
 use quipu_consensus::simulator::block::SimulatedBlock;
 use quipu_consensus::simulator::engine_host::{EngineDisk, EngineHost, EngineSetup, HostMessage};
-use quipu_consensus::simulator::participant::{Effect, Event, Participant};
+use quipu_consensus::simulator::process::{Effect, Event, Participant};
 use quipu_consensus::simulator::random::Random;
 use quipu_crypto::id::Slot;
+
+use crate::network::{SETTINGS, voters};
 
 type Host = EngineHost<RaftRules>;
 type Told = HostMessage;

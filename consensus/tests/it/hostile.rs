@@ -1,17 +1,18 @@
 //! Whatever a peer says, an engine neither panics, nor halts, nor cuts what is committed; and when one member of a
 //! network stops lying, the others go on.
 
-use crate::liar::Liar;
-use crate::liar::lying::{lies_at_each_start, lies_for_a_while};
-use crate::network::{SETTINGS, voters};
 use quipu_consensus::engine::Settings;
 use quipu_consensus::input::{Entropy, SessionId, Tick};
 use quipu_consensus::message::Message;
 use quipu_consensus::raft::RaftRules;
 use quipu_consensus::simulator::engine_host::{EngineHost, EngineSetup, HostMessage};
-use quipu_consensus::simulator::participant::{Effect, Event, Participant};
+use quipu_consensus::simulator::process::{Effect, Event, Participant};
 use quipu_consensus::simulator::random::Random;
 use quipu_crypto::id::{BlockId, Height, Slot};
+
+use crate::liar::Liar;
+use crate::liar::lying::{lies_at_each_start, lies_for_a_while};
+use crate::network::{SETTINGS, voters};
 
 type Host = EngineHost<RaftRules>;
 

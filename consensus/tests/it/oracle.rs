@@ -3,14 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::network::voters;
 use quipu_consensus::engine::{Role, Status};
 use quipu_consensus::message::{Hello, Message, VoteAnswer, VoteRequest, VoteSignature};
 use quipu_consensus::output::VoteRecord;
 use quipu_consensus::simulator::block::SimulatedBlock;
 use quipu_consensus::simulator::checkers::{Oracle, View};
-use quipu_consensus::simulator::participant::{Claim, Link};
+use quipu_consensus::simulator::process::{Claim, Link};
 use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term};
+
+use crate::network::voters;
 
 /// Whether `message` may leave a node whose disk is in `term` and has claimed start `starts`.
 fn may_leave(message: &Message<SimulatedBlock>, term: u64, starts: u64) -> bool {

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use quipu_crypto::hash::{Context, Hash};
-use quipu_crypto::lattice::{LATTICE_LENGTH, LatticeHash};
+use quipu_crypto::lthash::{LATTICE_LENGTH, LatticeHash};
 
 fn of(elements: &[Vec<u8>]) -> LatticeHash {
     let mut lattice = LatticeHash::new();

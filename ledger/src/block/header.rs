@@ -4,12 +4,11 @@ use std::ops::RangeInclusive;
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs};
-use quipu_crypto::lattice::LatticeHash;
+use quipu_crypto::lthash::LatticeHash;
 use serde::{Deserialize, Serialize};
 
-use crate::codec;
-use crate::result;
 use crate::state::Digesting;
+use crate::{codec, result};
 
 /// The format of a network that is founded now. Its genesis and all of its headers have this version.
 pub const HEADER_VERSION: u8 = 2;

@@ -7,7 +7,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use quipu_crypto::lattice::LatticeHash;
+use quipu_crypto::lthash::LatticeHash;
 
 use super::locks::Locks;
 use super::run::{Plan, Ran, Slot, Slots};

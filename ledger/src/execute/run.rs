@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
-use quipu_crypto::lattice::LatticeHash;
+use quipu_crypto::lthash::LatticeHash;
 
 use super::locks::{Mode, Request};
 use super::{Remembered, Written, check_rights};

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind};
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
-use quipu_crypto::lattice::LatticeHash;
+use quipu_crypto::lthash::LatticeHash;
 use quipu_crypto::merkle::Frontier;
 
 use super::arrival::{Arrival, block};

@@ -8,17 +8,16 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TransactionId};
-use quipu_crypto::lattice::LatticeHash;
+use quipu_crypto::lthash::LatticeHash;
 use rocksdb::WriteBatch;
 
 use super::database::Durability;
 use super::derived::Derived;
 use super::error::{RecordDamage, StoreError};
 use super::gap::Gap;
-use super::journal;
 use super::record::{self, Family, HeaderRecord, HistoryRecord, ResultsRecord, height_key, meta};
 use super::unread::Unread;
-use super::{Store, damaged};
+use super::{Store, damaged, journal};
 use crate::block::{Block, Executed};
 use crate::certificate::Certificate;
 use crate::codec;

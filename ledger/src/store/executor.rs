@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TimeMs};
-use quipu_crypto::lattice::{LATTICE_LENGTH, LatticeHash};
+use quipu_crypto::lthash::{LATTICE_LENGTH, LatticeHash};
 use quipu_crypto::merkle::Frontier;
 use rocksdb::WriteBatch;
 
@@ -16,13 +16,10 @@ use super::before::Before;
 use super::database::Durability;
 use super::derived::{Derived, Known};
 use super::error::{BlockDamage, RecordDamage, StoreError};
-use super::ids;
-use super::journal;
-use super::log;
 use super::record::{self, Family, HistoryRecord, ResultsRecord, height_key, meta};
 use super::unread::{Counts, LEFT, Left, Unread};
 use super::workers::Workers;
-use super::{Store, damaged, read_executed, read_meta, required};
+use super::{Store, damaged, ids, journal, log, read_executed, read_meta, required};
 use crate::block::{Block, Executed, Kind};
 use crate::codec;
 use crate::execute::{self, Effects, Progress};

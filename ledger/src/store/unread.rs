@@ -6,7 +6,7 @@
 //! `crate::verify`.
 
 use quipu_crypto::merkle::{Frontier, MAX_PATH};
-use quipu_crypto::tally::{Tally, TallyKey};
+use quipu_crypto::multiset_checksum::{Tally, TallyKey};
 use serde::{Deserialize, Serialize};
 
 use super::database::Database;

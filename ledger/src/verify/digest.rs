@@ -4,7 +4,7 @@
 //! while the two differ in a key, a version or a value. Leaves what the digest is compared with to its callers.
 
 use quipu_crypto::hash::Hash;
-use quipu_crypto::lattice::LatticeHash;
+use quipu_crypto::lthash::LatticeHash;
 
 use super::report::{Finding, Kind};
 use crate::block::Header;

@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use quipu_crypto::id::{Height, Incarnation};
-use quipu_crypto::tally::TallyKey;
+use quipu_crypto::multiset_checksum::TallyKey;
 
 use super::digest;
 use super::report::{Finding, Kind, VerifyError};

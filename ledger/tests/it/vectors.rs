@@ -3,14 +3,9 @@
 //! `UPDATE_VECTORS=1 cargo test --release -p quipu-ledger --test it vectors` writes the file: only for a new format.
 #![cfg(feature = "store")]
 
-use crate::lies;
-use crate::python;
-
-use crate::chain::{Chain, by, with_newcomer};
-use crate::network::*;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Incarnation, Slot, Term};
-use quipu_crypto::lattice::LatticeHash;
+use quipu_crypto::lthash::LatticeHash;
 use quipu_crypto::merkle::{self, Frontier};
 use quipu_ledger::block::{Block, Body, Items};
 use quipu_ledger::certificate::CommitStatement;
@@ -32,6 +27,10 @@ use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::verify::{self, VerifyOptions};
 use quipu_ledger::vote::{EngineId, VoteStatement};
 use serde_json::{Value, json};
+
+use crate::chain::{Chain, by, with_newcomer};
+use crate::network::*;
+use crate::{lies, python};
 
 fn hex(bytes: impl AsRef<[u8]>) -> String {
     hex::encode(bytes)

@@ -3,7 +3,7 @@
 use quipu_crypto::id::{Slot, Term};
 
 use super::{Oracle, Violation, broken};
-use crate::simulator::participant::Link;
+use crate::simulator::process::Link;
 
 impl Oracle {
     /// After every write: the blocks of `chain` that were not there before; `term` is the node's as that write left it.

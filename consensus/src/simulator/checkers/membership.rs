@@ -9,7 +9,7 @@ use super::{Oracle, Verdict, View, violation};
 use crate::block::Configuration;
 use crate::engine::{Role, Status};
 use crate::quorum;
-use crate::simulator::participant::Link;
+use crate::simulator::process::Link;
 
 impl Oracle {
     /// What is in force at the end of the chain of `node`.

@@ -4,7 +4,7 @@
 use quipu_crypto::id::{BlockId, Slot, Term};
 
 use super::{Oracle, Verdict, View, holds, violation};
-use crate::simulator::participant::Claim;
+use crate::simulator::process::Claim;
 
 impl Oracle {
     /// A message leaves `node` for `to`.

@@ -6,12 +6,12 @@
 //! I10 in `progress`, I11 I12 in `membership`, I16 I17 in `certificate`, I20 in `message`, I18 in `read`, I19 and the
 //! other half of I9 in `execution`; `forgetting` says what a disk that breaks its word changes.
 
+mod amnesia;
 mod certificate;
 mod chain;
 mod commit;
 mod election;
 mod execution;
-mod forgetting;
 mod membership;
 mod message;
 mod progress;
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
-use super::participant::Link;
+use super::process::Link;
 use crate::block::Configuration;
 use crate::engine::{Role, Status};
 use crate::output::VoteRecord;

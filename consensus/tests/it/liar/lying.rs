@@ -11,7 +11,7 @@ use quipu_consensus::raft::Rules;
 use quipu_consensus::simulator::block::SimulatedBlock;
 use quipu_consensus::simulator::checkers::{Verdict, Violation};
 use quipu_consensus::simulator::engine_host::{EngineDisk, EngineHost, EngineSetup, HostMessage};
-use quipu_consensus::simulator::participant::{Damage, Effect, Event, Participant};
+use quipu_consensus::simulator::process::{Damage, Effect, Event, Participant};
 use quipu_consensus::simulator::random::Random;
 use quipu_consensus::simulator::run::Report;
 use quipu_crypto::id::{Height, Slot, Term};

@@ -7,7 +7,7 @@
 use quipu_consensus::message::Message;
 use quipu_consensus::quorum;
 use quipu_consensus::simulator::engine_host::HostMessage;
-use quipu_consensus::simulator::participant::Link;
+use quipu_consensus::simulator::process::Link;
 use quipu_crypto::id::{BlockId, Slot, Term};
 
 use super::node::{Decides, Letter, Node, Told};

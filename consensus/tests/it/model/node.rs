@@ -12,7 +12,7 @@ use quipu_consensus::output::{LogOperation, VoteRecord};
 use quipu_consensus::raft::Rules;
 use quipu_consensus::simulator::block::SimulatedBlock;
 use quipu_consensus::simulator::engine_host::{EngineDisk, EngineHost, EngineSetup, HostMessage};
-use quipu_consensus::simulator::participant::{Effect, Event, Link, Participant};
+use quipu_consensus::simulator::process::{Effect, Event, Link, Participant};
 use quipu_crypto::id::{BlockId, Height, Slot};
 
 use super::fingerprint::fingerprint;

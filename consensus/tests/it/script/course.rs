@@ -3,7 +3,7 @@
 //! answers to clients are written down, each with the time since the command.
 
 use quipu_consensus::raft::Rules;
-use quipu_consensus::simulator::participant::Event;
+use quipu_consensus::simulator::process::Event;
 use quipu_crypto::id::Slot;
 
 use super::Script;

@@ -7,7 +7,7 @@ use quipu_consensus::message::{
 use quipu_consensus::output::LogOperation;
 use quipu_consensus::raft::Rules;
 use quipu_consensus::simulator::engine_host::HostMessage;
-use quipu_consensus::simulator::participant::Participant;
+use quipu_consensus::simulator::process::Participant;
 use quipu_crypto::id::{Height, Term};
 
 use super::arguments::Arguments;

@@ -30,7 +30,7 @@ use quipu_consensus::simulator::block::SimulatedBlock;
 use quipu_consensus::simulator::coverage::Sight;
 use quipu_consensus::simulator::disk::Disk;
 use quipu_consensus::simulator::engine_host::{EngineHost, EngineSetup, HostMessage};
-use quipu_consensus::simulator::participant::{Damage, Effect, Event, Participant};
+use quipu_consensus::simulator::process::{Damage, Effect, Event, Participant};
 use quipu_consensus::simulator::random::Random;
 use quipu_crypto::id::{Height, Slot, Term};
 

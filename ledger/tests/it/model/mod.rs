@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Slot, Term, TimeMs, TransactionId};
-use quipu_crypto::lattice::LatticeHash;
+use quipu_crypto::lthash::LatticeHash;
 use quipu_ledger::block::{Block, Executed, HEADER_VERSION};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};

@@ -9,7 +9,7 @@ use std::hash::{Hash as _, Hasher};
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TimeMs, TransactionId};
-use quipu_crypto::lattice::LatticeHash;
+use quipu_crypto::lthash::LatticeHash;
 use quipu_ledger::block::{Block, Executed};
 use quipu_ledger::execute::{self, Progress, Remembered, StateView, replay_boundary};
 use quipu_ledger::journal::{self, Current, Journal};

@@ -19,7 +19,7 @@ use quipu_consensus::message::Message;
 use quipu_consensus::output::{LogOperation, VoteRecord};
 use quipu_consensus::simulator::checkers::{Verdict, Violation};
 use quipu_consensus::simulator::coverage::Sight;
-use quipu_consensus::simulator::participant::{Claim, Damage, Effect, Event as WorldEvent, Link, Participant};
+use quipu_consensus::simulator::process::{Claim, Damage, Effect, Event as WorldEvent, Link, Participant};
 use quipu_crypto::id::{Height, Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::development;

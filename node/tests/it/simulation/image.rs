@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use quipu_consensus::message::Promise;
 use quipu_consensus::output::{LogOperation, VoteRecord};
-use quipu_consensus::simulator::participant::{Damage, Link};
+use quipu_consensus::simulator::process::{Damage, Link};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::merkle::Frontier;

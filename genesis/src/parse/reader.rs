@@ -5,7 +5,7 @@
 
 use toml::{Table, Value};
 
-use crate::finding::{Collector, Finding, Findings, Place, Problem};
+use crate::diagnostic::{Collector, Finding, Findings, Place, Problem};
 
 /// Parses `text` as TOML.
 pub(crate) fn parse(text: &str) -> Result<Table, Findings> {

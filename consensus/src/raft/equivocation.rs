@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::Slot;
 
-use super::rules::Rules;
+use super::safety::Rules;
 use crate::input::Tick;
 use crate::output::Evidence;
 

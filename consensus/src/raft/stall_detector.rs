@@ -5,7 +5,7 @@
 //! disk has no room (D-8).
 //! Leaves how it is handed over to `transfer`.
 
-use super::rules::Rules;
+use super::safety::Rules;
 use super::state::{Raft, Redraw, Stage};
 use crate::block::Block;
 use crate::input::Tick;

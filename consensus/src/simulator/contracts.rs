@@ -5,11 +5,11 @@
 //! `host` has what the host is owed, `answers` what a message may bring about, `votes` who gets a vote, `starts` what a
 //! node that has forgotten something does, `leading` what a leader does in time, `stored` what is written and signed.
 
-mod answers;
-mod host;
-mod leading;
-mod starts;
-mod stored;
+mod io;
+mod leader;
+mod responses;
+mod startup;
+mod storage;
 mod votes;
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use super::block::SimulatedBlock;
 use super::checkers::{Verdict, Violation};
 use super::engine_disk::EngineDisk;
-use super::participant::Event;
+use super::process::Event;
 use crate::block::{Block, Configuration};
 use crate::engine::{Engine, Proposal, Settings, Status};
 use crate::input::{Input, SessionId, Tick};
@@ -41,11 +41,11 @@ pub(super) struct Duties {
     begun: bool,
     /// As the last step left it.
     status: Status,
-    host: host::Host,
+    host: io::Host,
     votes: votes::Votes,
-    starts: starts::Starts,
-    leading: leading::Leading,
-    stored: stored::Stored,
+    starts: startup::Starts,
+    leading: leader::Leading,
+    stored: storage::Stored,
     /// The first that it did not keep.
     broken: Option<Violation>,
 }
@@ -135,11 +135,11 @@ impl Duties {
             nonce: None,
             begun: false,
             status,
-            host: host::Host::default(),
+            host: io::Host::default(),
             votes: votes::Votes::default(),
-            starts: starts::Starts::new(disk.recovering.is_some()),
-            leading: leading::Leading::default(),
-            stored: stored::Stored::new(disk.signed),
+            starts: startup::Starts::new(disk.recovering.is_some()),
+            leading: leader::Leading::default(),
+            stored: storage::Stored::new(disk.signed),
             broken: None,
         }
     }
@@ -241,7 +241,7 @@ impl Duties {
             sessions: &self.sessions,
         };
         let verdict = (self.host.judge(&step))
-            .and_then(|()| answers::judge(&step))
+            .and_then(|()| responses::judge(&step))
             .and_then(|()| self.votes.judge(&step))
             .and_then(|()| self.starts.judge(&step))
             .and_then(|()| self.leading.judge(&step, takes, self.host.full))

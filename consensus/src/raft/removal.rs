@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use quipu_crypto::id::Slot;
 
-use super::rules::Rules;
+use super::safety::Rules;
 use super::state::{Raft, Stage};
 use crate::block::Block;
 use crate::message::{Accepted, Message, TimeoutNow, VoteRequest};

@@ -9,10 +9,10 @@ use quipu_crypto::signature::Signature;
 use quipu_ledger::membership::{Member, NamespaceRights, Node, NodeRole, Organisation, Parameters};
 use quipu_ledger::operation::Namespace;
 
+use crate::diagnostic::Place;
 use crate::document::Approval;
-use crate::fields::Fields;
-use crate::finding::Place;
 use crate::limits::DEFAULT_MAX_LIFETIME_MS;
+use crate::parse::reader::Fields;
 use crate::text;
 
 pub(crate) fn name(fields: &mut Fields<'_>) -> String {

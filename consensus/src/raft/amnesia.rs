@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{BlockId, Slot, Term};
 
-use super::participation::{Heard, Participation, Stand};
-use super::rules::Rules;
+use super::safety::Rules;
+use super::startup::{Heard, Participation, Stand};
 use super::state::Raft;
 use crate::block::Block;
 use crate::input::Tick;

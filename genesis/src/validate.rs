@@ -12,8 +12,8 @@ use quipu_ledger::block::{HEADER_VERSION, HEADER_VERSIONS};
 use quipu_ledger::limits::{MAX_LIFETIME_RANGE_MS, MAX_MEMBERS, MAX_NODES};
 use quipu_ledger::membership::{Grant, Member, NamespaceRights, Node, NodeRole, Organisation, Parameters};
 
+use crate::diagnostic::{Collector, Finding, Place, Problem};
 use crate::document::GenesisDocument;
-use crate::finding::{Collector, Finding, Place, Problem};
 use crate::limits::{MAX_GRANTS, MAX_ROLES, MAX_TIME_MS};
 use crate::text;
 

@@ -9,7 +9,7 @@
 use quipu_crypto::id::{Height, Slot};
 
 use super::faults::Fault;
-use super::participant::{Damage, Event, Participant};
+use super::process::{Damage, Event, Participant};
 use super::trace::Kind;
 use super::world::{Chore, Happening, Node, World, view};
 use crate::engine::Role;

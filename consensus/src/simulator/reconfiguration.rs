@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use quipu_crypto::id::Slot;
 
 use super::faults::Fault;
-use super::participant::{Event, Participant};
+use super::process::{Event, Participant};
 use super::world::{Chore, Happening, World, view};
 use crate::block::Configuration;
 use crate::input::Entropy;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{Slot, Term};
 
-use super::rules::Rules;
+use super::safety::Rules;
 use super::state::{Raft, Stage};
 use crate::block::Block;
 use crate::message::{Accepted, Hello, Promise};

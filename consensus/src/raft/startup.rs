@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
-use super::recovery::{Recovery, most};
-use super::rules::Rules;
+use super::amnesia::{Recovery, most};
+use super::safety::Rules;
 use super::state::{Raft, Redraw};
 use crate::block::{Block, Configuration};
 use crate::input::{Entropy, PersistSeq, Tick};

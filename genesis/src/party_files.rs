@@ -9,12 +9,13 @@ use quipu_crypto::id::{Incarnation, Slot};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::membership::{Member, Node, NodeRole};
 
+use crate::diagnostic::{Collector, Finding, Findings, Place};
 use crate::document::ReadError;
-use crate::fields::{self, Fields};
 use crate::file::{self, FileError};
-use crate::finding::{Collector, Finding, Findings, Place};
-use crate::rules::Rules;
-use crate::{entries, writer};
+use crate::parse::reader::Fields;
+use crate::parse::{reader, tables};
+use crate::validate::Rules;
+use crate::writer;
 
 /// The only format of these files so far.
 pub(crate) const PARTY_FORMAT: u8 = 1;
@@ -60,7 +61,7 @@ impl NodeFile {
     /// All that is wrong in it.
     pub fn parse(text: &str) -> Result<Self, Findings> {
         let mut findings = Collector::default();
-        let mut top = Fields::new(Place::top(), fields::parse(text)?, &mut findings);
+        let mut top = Fields::new(Place::top(), reader::parse(text)?, &mut findings);
         top.format(PARTY_FORMAT, "format = 1")?;
         let file = Self::identity(&mut top);
         top.finish();
@@ -70,10 +71,10 @@ impl NodeFile {
 
     fn identity(fields: &mut Fields<'_>) -> Self {
         Self {
-            name: entries::name(fields),
-            key: entries::key(fields),
-            incarnation: entries::incarnation(fields),
-            address: entries::address(fields),
+            name: tables::name(fields),
+            key: tables::key(fields),
+            incarnation: tables::incarnation(fields),
+            address: tables::address(fields),
         }
     }
 
@@ -160,14 +161,14 @@ impl OrganisationFile {
     /// All that is wrong in it.
     pub fn parse(text: &str) -> Result<Self, Findings> {
         let mut findings = Collector::default();
-        let mut top = Fields::new(Place::top(), fields::parse(text)?, &mut findings);
+        let mut top = Fields::new(Place::top(), reader::parse(text)?, &mut findings);
         top.format(PARTY_FORMAT, "format = 1")?;
-        let name = entries::name(&mut top);
+        let name = tables::name(&mut top);
         let file = Self {
-            key: entries::key(&mut top),
-            members: top.tables("member", |_, fields| entries::member_of(&name, fields)),
+            key: tables::key(&mut top),
+            members: top.tables("member", |_, fields| tables::member_of(&name, fields)),
             nodes: top.tables("node", |_, fields| {
-                (NodeFile::identity(fields), entries::node_role(fields))
+                (NodeFile::identity(fields), tables::node_role(fields))
             }),
             name,
         };

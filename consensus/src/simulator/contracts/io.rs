@@ -8,7 +8,7 @@ use crate::engine::{Proposal, Role, Status};
 use crate::message::Message;
 use crate::output::{LogOperation, Output};
 use crate::simulator::block::SimulatedBlock;
-use crate::simulator::participant::Event;
+use crate::simulator::process::Event;
 
 /// What the host asked of its engine.
 #[derive(Clone, Debug, Default)]

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use quipu_crypto::id::Height;
 
-use super::rules::Rules;
+use super::safety::Rules;
 use super::state::{Raft, Stage};
 use crate::block::Block;
 use crate::input::ReadTicket;

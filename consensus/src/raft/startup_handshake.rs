@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use quipu_crypto::id::Slot;
 
-use super::participation::{Heard, Participation, Stand};
-use super::rules::Rules;
+use super::safety::Rules;
+use super::startup::{Heard, Participation, Stand};
 use super::state::Raft;
 use crate::block::Block;
 use crate::message::{Hello, Message, Promise, Welcome};

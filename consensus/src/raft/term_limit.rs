@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{Slot, Term};
 
-use super::rules::Rules;
+use super::safety::Rules;
 use super::state::Raft;
 use crate::block::Block;
 use crate::message::Message;

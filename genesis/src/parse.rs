@@ -1,0 +1,4 @@
+//! HEADER
+
+pub(crate) mod reader;
+pub(crate) mod tables;
