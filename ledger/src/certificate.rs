@@ -8,11 +8,11 @@ use quipu_crypto::id::{Height, NetworkId, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::block::Header;
-use crate::codec;
-use crate::electorate::Electorate;
 use crate::membership::Membership;
-use crate::rules::quorum::{self, QuorumFault};
+use crate::quorum::QuorumFault;
 use crate::vote::{EngineId, SignatureEntry};
+use crate::voter_set::Electorate;
+use crate::{codec, quorum};
 
 /// What a voter signs after it has stored a block durably.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

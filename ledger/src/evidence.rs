@@ -4,23 +4,20 @@
 //! nobody can accuse another alone; no order of events, crash or lying peer brings an honest node to sign it. Whose key
 //! it was, the membership blocks say, judged as those of a receipt. Leaves finding lies to the nodes and to audits.
 
-#[cfg(feature = "store")]
-mod assemble;
-mod lie;
-mod overruled;
-mod result;
+mod halt_proof;
+mod misbehaviour;
+mod wrong_result;
 
 use std::fmt;
 
+pub use halt_proof::{Held, OVERRULED_VERSION, Overruled, Ruling, Side};
+pub use misbehaviour::{Lie, Proof, Said, SignedHeader, votes_in};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::signature::{self, Signature};
 use serde::{Deserialize, Serialize};
-
-pub use lie::{Lie, Proof, Said, SignedHeader, votes_in};
-pub use overruled::{Held, OVERRULED_VERSION, Overruled, Ruling, Side};
-pub use result::FalseResult;
+pub use wrong_result::FalseResult;
 
 use crate::block::Block;
 use crate::codec::{self, DecodeError};

@@ -7,20 +7,20 @@
 //! `run` has what one transaction does, `locks` who may run beside whom (ordered strict two-phase locking, and why it
 //! cannot deadlock), `crew` how the threads of a [`Crew`] share a block. Alone, the same transactions run in order.
 
-mod crew;
 mod locks;
-mod run;
+mod parallel;
+mod plan;
 
 /// What `locks` is built of: a test builds the same file of other parts.
 mod sync {
     pub(super) use std::sync::atomic::{AtomicUsize, Ordering};
 }
 
-pub use crew::{Alone, Crew};
+pub use parallel::{Alone, Crew};
+use plan::{Plan, Ran, Slot};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{TimeMs, TransactionId};
 use quipu_crypto::lthash::LatticeHash;
-use run::{Plan, Ran, Slot};
 
 use crate::block::{Block, Executed};
 use crate::limits::REPLAY_PURGE_STEP_MS;
@@ -209,13 +209,13 @@ where
     V::Error: Send,
 {
     let ids: Vec<Remembered> = block.transactions().iter().map(Remembered::of).collect();
-    let (keys, operands) = run::keys(block);
+    let (keys, operands) = plan::keys(block);
     let digesting = block.header().digesting();
     if crew.worth(keys.len(), operands.len()) {
         return crew.enter(|| {
-            let (values, seen) = crew::load(crew, view, digesting, &keys, &ids)?;
+            let (values, seen) = parallel::load(crew, view, digesting, &keys, &ids)?;
             let plan = Plan::new(block, membership, operands, &ids, &seen);
-            let ran = crew::run(crew, &plan, Slot::all(keys, values));
+            let ran = parallel::run(crew, &plan, Slot::all(keys, values));
             Ok(effects(plan, ran))
         });
     }

@@ -4,28 +4,23 @@
 //! was cut off is never taken for a shorter chain; whoever reads holds one record at a time. `FORMAT.md` has each byte.
 //! Leaves whether the chain in it is right to `rules` and `verify`.
 
-#[cfg(feature = "store")]
-mod chain;
 mod reader;
-#[cfg(feature = "store")]
-mod verified;
 
 use std::io::{self, Write};
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height};
+pub use reader::{ExportError, ExportFault, Exported, Reader};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
-
-#[cfg(feature = "store")]
-pub use chain::{Blocks, Chain, ChainError};
-pub use reader::{ExportError, ExportFault, Exported, Reader};
-#[cfg(feature = "store")]
-pub use verified::{import, read, verify};
 
 use crate::block::Block;
 use crate::certificate::Certificate;
 use crate::codec;
+#[cfg(feature = "store")]
+pub use crate::transfer::export::{Blocks, Chain, ChainError};
+#[cfg(feature = "store")]
+pub use crate::transfer::import::{import, read, verify};
 
 /// What an export begins with: what it is, and the version of all that follows.
 pub const EXPORT_TITLE: &[u8; 15] = b"quipu-export 1\n";

@@ -8,22 +8,22 @@
 //! key at most, in order of keys, so the journal follows from the chain. `links` finds the entries, `pieces` has the
 //! trees. Leaves storage to `store`, and what is proven with it to [`crate::proof`].
 
-mod links;
-mod pieces;
+mod next_key;
+mod subtrees;
 
+pub use next_key::{Current, Places, entries};
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
 use quipu_crypto::merkle;
 use serde::{Deserialize, Serialize};
+#[cfg(feature = "store")]
+pub(crate) use subtrees::piece_of;
+pub use subtrees::{Journal, PIECE, Piece, state_root};
 
 use crate::codec::{self, DecodeError};
 use crate::limits::MAX_ENTRY_BYTES;
 use crate::operation::Version;
 use crate::state::StateKey;
-pub use links::{Current, Places, entries};
-#[cfg(feature = "store")]
-pub(crate) use pieces::piece_of;
-pub use pieces::{Journal, PIECE, Piece, state_root};
 
 /// What a key held, and which key was the next one, from some block on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,32 +8,27 @@
 //! Invariant: every byte is under the state root that a certified header names, or is compared with one that is. Leaves
 //! who signed it to [`Certification`].
 
-#[cfg(feature = "store")]
-mod assemble;
-mod fault;
-#[cfg(feature = "store")]
-mod past;
+mod error;
 
 use std::fmt;
 
+pub use error::ProofFault;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_crypto::merkle::{InclusionProof, MAX_PATH};
 use serde::{Deserialize, Serialize};
 
-#[cfg(feature = "store")]
-pub use assemble::AssembledProof;
-pub use fault::ProofFault;
-#[cfg(feature = "store")]
-pub use past::PastPage;
-
 use crate::block::Block;
 use crate::codec::{self, DecodeError};
+use crate::display::in_line;
 use crate::journal::{Entry, PIECE, Piece, state_root};
 use crate::limits::{MAX_PROOF_BYTES, MAX_PROOF_ENTRIES};
 use crate::operation::{Namespace, Version};
+#[cfg(feature = "store")]
+pub use crate::prover::historical::PastPage;
+#[cfg(feature = "store")]
+pub use crate::prover::state::AssembledProof;
 use crate::receipt::{Certification, Certified, Demands, ReceiptFault};
-use crate::shown::in_line;
 use crate::state::{self, StateKey, namespace_prefix, value_hash};
 
 /// The version of state proofs. Receipts have other numbers, so neither passes for the other. Those of version 128 had

@@ -4,36 +4,31 @@
 //! Invariants: every byte is under a signature, or under a hash that is ([`Certification`]). The rules are those of
 //! `certificate` and `rules`, none is new. Leaves clocks, files and words for people to others.
 
-#[cfg(feature = "store")]
-mod assemble;
-mod certification;
-mod fault;
+mod certified_header;
+mod error;
 #[cfg(feature = "store")]
 mod membership;
-mod proven;
-mod voters;
-#[cfg(feature = "store")]
-mod way;
+mod verified;
+mod voter_transitions;
 
+pub(crate) use certified_header::Named;
+pub use certified_header::{Attested, Certification, Certified, Change, Footing, Naming, Roll, Signer, Since, Step};
+pub use error::ReceiptFault;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs, TransactionId};
 use quipu_crypto::merkle::InclusionProof;
 use serde::{Deserialize, Serialize};
-
-#[cfg(feature = "store")]
-pub use assemble::{Assembled, Reach};
-pub(crate) use certification::Named;
-pub use certification::{Attested, Certification, Certified, Change, Footing, Naming, Roll, Signer, Since, Step};
-pub use fault::ReceiptFault;
-pub use proven::Proven;
-pub(crate) use voters::Voters;
-#[cfg(feature = "store")]
-pub(crate) use way::Way;
+pub use verified::Proven;
+pub(crate) use voter_transitions::Voters;
 
 use crate::block::{Block, Executed};
 use crate::codec::{self, DecodeError};
 use crate::limits::{MAX_RECEIPT_BYTES, MAX_RECEIPT_RESULTS};
 use crate::operation::Version;
+#[cfg(feature = "store")]
+pub use crate::prover::receipt::{Assembled, Reach};
+#[cfg(feature = "store")]
+pub(crate) use crate::prover::voter_path::Way;
 use crate::result::{BlockResults, Outcome, TransactionResult};
 use crate::transaction::SignedTransaction;
 

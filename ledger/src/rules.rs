@@ -5,23 +5,21 @@
 //! [`ChainTip::genesis`] and nowhere else. Leaves the senders' signatures to [`signatures`], what transactions do to
 //! `execute`.
 
-mod change;
-mod fault;
+mod error;
 mod headers;
-pub mod quorum;
+mod reconfiguration;
 mod recovery;
 pub mod signatures;
 
 use std::sync::Arc;
 
+pub use error::Fault;
+pub use headers::{ProposerClaims, check_proposer};
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::merkle::{self, Frontier};
-
-pub use change::{MembershipFault, check_membership};
-pub use fault::Fault;
-pub use headers::{ProposerClaims, check_proposer};
+pub use reconfiguration::{MembershipFault, check_membership};
 pub use recovery::RecoveryFault;
 
 use crate::block::{Block, BlockError, Body, Executed, Header, Items, Kind};
@@ -420,7 +418,7 @@ impl ChainTip {
             };
             statement.hash()
         };
-        quorum::check(&self.in_force.membership, votes, &statement).map_err(Fault::Votes)
+        crate::quorum::check(&self.in_force.membership, votes, &statement).map_err(Fault::Votes)
     }
 
     fn check_certificate(&self, certificate: &Certificate, ancestors: Option<&dyn Ancestors>) -> Result<(), Fault> {

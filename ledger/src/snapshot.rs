@@ -4,32 +4,30 @@
 //! own store stays as it is until the new one is whole. A network without certificates has no snapshots: nothing would
 //! show which chain is final. [`Arrival`] has the order of the steps. Leaves whom to ask to the node.
 
-mod arrival;
-mod assemble;
+mod backfill;
+mod certified_tip;
 mod chunk;
-mod image;
+mod download;
+mod header_batch;
 mod install;
-mod manifest;
-mod outlook;
-mod past;
-mod run;
+mod restore;
+mod source;
 
 use std::io;
 use std::path::PathBuf;
 
+pub use backfill::{Past, PastBlock};
+pub use certified_tip::Outlook;
+pub use chunk::Chunk;
+pub use download::{Arrival, Wanted};
+pub use header_batch::{HeaderLink, HeaderRun, RunFault};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
-
-pub use arrival::{Arrival, Wanted};
-pub use assemble::Assembled;
-pub use chunk::Chunk;
-pub use image::Image;
-pub use manifest::{Manifest, SignedManifest};
-pub use outlook::Outlook;
-pub use past::{Past, PastBlock};
-pub use run::{HeaderLink, HeaderRun, RunFault};
+pub use restore::Assembled;
+pub use source::Image;
 
 use crate::store::{OpenError, StoreError};
+pub use crate::sync::manifest::{Manifest, SignedManifest};
 
 /// What somebody sent that is not true: whoever it was is not to be asked again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

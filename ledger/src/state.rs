@@ -12,9 +12,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_bytes::Bytes;
 
 use crate::codec::{self, DecodeError};
+use crate::display;
 use crate::limits::{MAX_KEY_BYTES, MAX_NAMESPACE_BYTES};
 use crate::operation::{Namespace, Version};
-use crate::shown;
 
 /// A namespace and a key in it, as the store sorts them: length of the namespace (1 byte), namespace, key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -83,7 +83,7 @@ impl<'de> Deserialize<'de> for StateKey {
 /// As messages name it: `namespace/key`, the key escaped where it is not printable.
 impl fmt::Display for StateKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.namespace(), shown::in_line(self.key()))
+        write!(f, "{}/{}", self.namespace(), display::in_line(self.key()))
     }
 }
 

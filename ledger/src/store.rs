@@ -5,70 +5,47 @@
 //! log after a crash, but never among themselves. Damaged blocks are written back by their hash (`repair`). Leaves
 //! whether a block may be appended to `rules`.
 
-mod arrival;
-mod bare;
-mod before;
 mod checkpoint;
-mod compactor;
-mod database;
-mod derived;
+mod db;
 mod error;
-mod executor;
-mod gap;
-mod ids;
-mod journal;
-mod load;
 mod log;
-mod near;
-pub(crate) mod open_files;
-mod options;
-mod paths;
-mod prune;
-mod readers;
-mod reclaim;
-pub mod record;
-mod repair;
-mod scan;
-mod tables;
-mod unread;
-mod view;
-mod workers;
+pub(crate) mod replay;
+pub(crate) mod state;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+pub use checkpoint::Standing;
+use db::blob_gc::Reclaimer;
+use db::compactor::Compactor;
+pub use db::options::StoreOptions;
+pub(crate) use db::scan::{Scan, ScanSource};
+use db::schema::{FORMAT_VERSION, Family, meta};
+pub use db::stats::Load;
+use db::{Database, Durability, Mode};
+pub(crate) use error::is_environmental;
+pub use error::{BlockDamage, OpenError, RecordDamage, StoreError};
+pub use log::LogChange;
+use log::chain_proofs::Pieces;
+pub use log::gap::Gap;
+use log::gap::Missing;
+pub(crate) use log::ingest::PastRecord;
+pub(crate) use log::prune::Offered;
+pub use log::uncached_reader::{OnDisk, Tables};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Incarnation, NetworkId, TimeMs};
+pub(crate) use replay::write_only::{Counts, Unread};
 use rocksdb::WriteBatch;
+pub(crate) use state::batch::{Known, Record, Records};
+pub use state::exec_pool::Workers;
+pub use state::executor::{ExecutedBlock, Executor};
+pub use state::view::{FoundTransaction, HistoryItem, Page, RawRecords, ReadView};
 
 use crate::block::{Block, Executed, Header};
 use crate::codec;
 use crate::membership::Membership;
 use crate::rules::Ancestors;
-
-pub(crate) use arrival::PastRecord;
-pub use checkpoint::Standing;
-use compactor::Compactor;
-use database::{Database, Durability, Mode};
-pub(crate) use derived::{Known, Record, Records};
-pub(crate) use error::is_environmental;
-pub use error::{BlockDamage, OpenError, RecordDamage, StoreError};
-pub use executor::{ExecutedBlock, Executor};
-pub use gap::Gap;
-use gap::Missing;
-pub use load::Load;
-pub use log::LogChange;
-pub use options::StoreOptions;
-use paths::Pieces;
-pub(crate) use prune::Offered;
-use reclaim::Reclaimer;
-use record::{FORMAT_VERSION, Family, meta};
-pub(crate) use scan::{Scan, ScanSource};
-pub use tables::{OnDisk, Tables};
-pub(crate) use unread::{Counts, Unread};
-pub use view::{FoundTransaction, HistoryItem, Page, RawRecords, ReadView};
-pub use workers::Workers;
 
 /// An open store. Cheap to clone, and used from several threads.
 #[derive(Clone)]
@@ -185,12 +162,12 @@ impl Store {
             }
             None => return Err(OpenError::NoStore { dir: dir() }),
         }
-        let network = read_meta(&database, meta::NETWORK, record::decode_hash)?;
-        let incarnation = read_meta(&database, meta::INCARNATION, record::decode_incarnation)?;
+        let network = read_meta(&database, meta::NETWORK, db::schema::decode_hash)?;
+        let incarnation = read_meta(&database, meta::INCARNATION, db::schema::decode_incarnation)?;
         let executed = read_executed(&database)?.map_or(Height::ZERO, |executed| executed.height);
-        let repair::End { tip, damaged } = repair::read_end(&database, executed)?;
+        let log::repair::End { tip, damaged } = log::repair::read_end(&database, executed)?;
         if damaged && database.is_writable() {
-            repair::cut_damaged(&database, tip)?;
+            log::repair::cut_damaged(&database, tip)?;
         }
         let database = Arc::new(database);
         let trigger = usize::try_from(settings.merge_at).unwrap_or(1);

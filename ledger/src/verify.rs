@@ -4,45 +4,44 @@
 //! verdict is a function of the copy and that block, however many threads share the work; memory does not grow with the
 //! chain; damage becomes a finding, never a panic. Leaves making the genesis block from its file to the caller.
 
-mod against;
-mod audit;
+mod ancestors;
 mod backup;
-mod beside;
 mod blocks;
-mod claims;
-mod copy;
-mod counted;
+mod checksums;
+mod compare;
+mod deferred_signatures;
 mod digest;
-mod flow;
-mod image;
+mod driver;
 mod partial;
+mod pipeline;
+mod raw_store;
 mod records;
 mod replay;
 mod report;
 mod scratch;
+mod side_data;
+mod snapshot;
 mod source;
 mod threads;
-mod trail;
 
 use std::path::Path;
 
-use quipu_crypto::id::{Height, Incarnation};
-
-pub use against::{Chain, Comparison, First, compare, prove};
-use audit::Audit;
+use ancestors::Trail;
 pub use backup::run_backup;
 use blocks::Blocks;
-use copy::Copy;
-pub(crate) use copy::{Refusal, find};
-pub use image::ImageVerdict;
-use image::Suspect;
+pub use compare::{Chain, Comparison, First, compare, prove};
+use driver::Audit;
 use partial::Absent;
+use quipu_crypto::id::{Height, Incarnation};
+use raw_store::Copy;
+pub(crate) use raw_store::{Refusal, find};
 use replay::Replay;
 pub use report::{Finding, Kind, Level, Place, Progress, Report, Step, VerifyError, VerifyOptions};
 use scratch::Scratch;
+pub use snapshot::ImageVerdict;
+use snapshot::Suspect;
 use source::Read;
 pub use source::{RawBlock, Source};
-use trail::Trail;
 
 use crate::block::Block;
 use crate::membership::Membership;
@@ -123,7 +122,7 @@ fn audit_copy(
         return Ok(Report::refused(options.level, vec![finding]));
     }
     let whole = absent.is_none() && options.level == Level::Replay;
-    let stored_at = beside::executed_height(copy);
+    let stored_at = side_data::executed_height(copy);
     let replay = whole.then(|| match image {
         // Made of all that a node stores.
         Some(_) => Replay::whole(&scratch.join("replay"), genesis),

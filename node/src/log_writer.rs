@@ -15,7 +15,7 @@ use quipu_consensus::input::PersistSeq;
 use quipu_consensus::message::Promise;
 use quipu_consensus::output::LogOperation;
 use quipu_ledger::certificate::Certificate;
-use quipu_ledger::store::record::{PromiseRecord, SignedRecord, VoteRecord};
+use quipu_ledger::store::db::schema::{PromiseRecord, SignedRecord, VoteRecord};
 use quipu_ledger::store::{LogChange, Store};
 
 use crate::chain_block::ChainBlock;

@@ -25,7 +25,7 @@ use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use quipu_ledger::store::record::FORMAT_VERSION;
+use quipu_ledger::store::db::schema::FORMAT_VERSION;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 

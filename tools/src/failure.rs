@@ -84,7 +84,7 @@ impl Failure {
         } else {
             "file"
         };
-        let name = quipu_ledger::shown::in_line(path.to_string_lossy().as_bytes());
+        let name = quipu_ledger::display::in_line(path.to_string_lossy().as_bytes());
         Self::general(code, format!("{name}: cannot {action} it: {error}"))
     }
 

@@ -4,9 +4,9 @@ mod namespace;
 
 use clap::{Args, ValueEnum};
 use quipu_crypto::id::Height;
+use quipu_ledger::display;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::proof::Question;
-use quipu_ledger::shown;
 use quipu_ledger::state::StateKey;
 use quipu_node::client_protocol::{self, Answer, Call, Entry};
 use serde_json::{Value, json};
@@ -98,7 +98,7 @@ impl Get {
             tell();
             let text = format!(
                 "there is no key '{}' in namespace '{namespace}' at height {height}",
-                shown::in_line(self.key.as_bytes())
+                display::in_line(self.key.as_bytes())
             );
             return Err(Failure::new(Exit::NotFound, "not_found", text)
                 .hint("`quipu scan` lists the keys; `quipu history` tells whether it was deleted"));
@@ -111,7 +111,7 @@ impl Get {
                 Some(proven) => with(json, [("proof", proven.json())]),
                 None => json,
             };
-            output.data(&json, shown::alone(&entry.value))?;
+            output.data(&json, display::alone(&entry.value))?;
         }
         tell();
         Ok(())

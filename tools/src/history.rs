@@ -2,8 +2,8 @@
 
 use clap::Args;
 use quipu_crypto::id::Height;
+use quipu_ledger::display::in_line;
 use quipu_ledger::operation::Version;
-use quipu_ledger::shown::in_line;
 use quipu_node::client_protocol::VersionEntry;
 use serde_json::{Value, json};
 

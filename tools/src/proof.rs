@@ -9,9 +9,9 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
+use quipu_ledger::display::in_line;
 use quipu_ledger::limits::MAX_PROOF_BYTES;
 use quipu_ledger::proof::{ProvenState, Question, StateProof};
-use quipu_ledger::shown::in_line;
 use quipu_node::client_protocol::{Answer, Call, Entry};
 use serde_json::{Value, json};
 

@@ -6,10 +6,10 @@ mod get;
 mod verify;
 
 use clap::Subcommand;
+use quipu_ledger::display::in_line;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::receipt::Proven;
 use quipu_ledger::result::{Outcome, Reason};
-use quipu_ledger::shown::in_line;
 use quipu_node::http::operations_json;
 use serde_json::{Value, json};
 

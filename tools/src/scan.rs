@@ -2,9 +2,9 @@
 
 use clap::Args;
 use quipu_crypto::id::Height;
+use quipu_ledger::display::in_line;
 use quipu_ledger::proof::Question;
 use quipu_ledger::range::KeyRange;
-use quipu_ledger::shown::in_line;
 use quipu_node::client::{ClientError, ReadError, ReadOptions};
 use quipu_node::client_protocol::Entry;
 use serde_bytes::ByteBuf;

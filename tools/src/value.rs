@@ -1,7 +1,7 @@
 //! Keeps how single values of the ledger look in JSON, and how they are read from the command line.
 //!
 //! Invariant: bytes are text exactly where they are UTF-8, else hex, so both forms read back to the same bytes. Leaves
-//! whole objects to the verbs, and texts for people to `quipu_ledger::shown`.
+//! whole objects to the verbs, and texts for people to `quipu_ledger::display`.
 
 use std::path::Path;
 

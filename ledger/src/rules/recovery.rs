@@ -5,7 +5,7 @@
 
 use quipu_crypto::id::{BlockId, Height, Slot, TimeMs};
 
-use super::change::{ChangeFault, check_approvals, check_membership};
+use super::reconfiguration::{ChangeFault, check_approvals, check_membership};
 use super::{ChainTip, Fault};
 use crate::block::Block;
 use crate::membership::{Membership, MembershipRecord};

@@ -8,8 +8,8 @@ use std::path::Path;
 use quipu_crypto::id::{BlockId, Height, Incarnation, NetworkId};
 use rocksdb::WriteBatch;
 
-use super::database::Durability;
-use super::record::{self, Family, VoteRecord, meta};
+use super::db::schema::{Family, VoteRecord, meta};
+use super::db::{Durability, schema};
 use super::{OpenError, Store, StoreError};
 use crate::codec;
 
@@ -69,7 +69,7 @@ impl Store {
             batch.delete_cf(family, key);
         }
         for peer in store.promises()?.into_keys() {
-            batch.delete_cf(family, record::promise_key(peer));
+            batch.delete_cf(family, schema::promise_key(peer));
         }
         // No vote of its own. The term is a fact of the chain: in an earlier one it must never stand for election.
         let vote = VoteRecord {

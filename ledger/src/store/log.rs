@@ -4,6 +4,13 @@
 //! A change that would break one of these poisons the store, as does any write that fails: there is no retry, for
 //! nobody knows what a failed sync has left on the disk. Blocks are checked when they are read.
 
+pub(crate) mod chain_proofs;
+pub(crate) mod gap;
+pub(crate) mod ingest;
+pub(crate) mod prune;
+pub(crate) mod repair;
+pub(crate) mod uncached_reader;
+
 use std::collections::BTreeMap;
 
 use quipu_crypto::hash::{Context, Hash};
@@ -11,19 +18,18 @@ use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::merkle::Frontier;
 use rocksdb::WriteBatch;
 
-use super::database::{Database, Durability};
-use super::error::{BlockDamage, StoreError};
-use super::record::{
-    self, Family, HeaderRecord, PromiseRecord, SignedRecord, VoteRecord, decode_header_record, decode_height_key,
-    height_key, meta,
+use self::repair::{Named, unreadable};
+use super::db::schema::{
+    Family, HeaderRecord, PromiseRecord, SignedRecord, VoteRecord, decode_header_record, decode_height_key, height_key,
+    meta,
 };
-use super::repair::{Named, unreadable};
+use super::db::{Database, Durability, schema};
+use super::error::{BlockDamage, StoreError};
 use super::{Store, decoded, read_meta};
 use crate::block::{Block, Header};
 use crate::certificate::Certificate;
-use crate::codec;
 use crate::limits::{MAX_CERTIFICATE_BYTES, MAX_HEADER_BYTES};
-use crate::rules;
+use crate::{codec, rules};
 
 /// One change of the log or of what the node promises.
 #[derive(Clone, Debug)]
@@ -169,7 +175,7 @@ impl Store {
             LogChange::Recover(None) => batch.delete_cf(family, meta::RECOVER),
             LogChange::Signed(signed) => batch.put_cf(family, meta::SIGNED, codec::encode(signed)),
             LogChange::Remember { peer, promise } => {
-                batch.put_cf(family, record::promise_key(*peer), codec::encode(promise));
+                batch.put_cf(family, schema::promise_key(*peer), codec::encode(promise));
             }
             LogChange::Append(_) | LogChange::Restore(_) | LogChange::Truncate { .. } | LogChange::Certify(_) => {}
         }
@@ -421,8 +427,8 @@ impl Store {
         let mut records = self.0.database.iterate(Family::Meta)?;
         records.seek(meta::PROMISE);
         while let Some((key, value)) = records.item().filter(|(key, _)| key.starts_with(meta::PROMISE)) {
-            let slot = decoded(Family::Meta, key, record::decode_promise_key(key))?;
-            let promise = decoded(Family::Meta, key, record::decode_promise(value))?;
+            let slot = decoded(Family::Meta, key, schema::decode_promise_key(key))?;
+            let promise = decoded(Family::Meta, key, schema::decode_promise(value))?;
             promises.insert(slot, promise);
             records.next();
         }
@@ -443,7 +449,7 @@ impl Store {
     /// # Errors
     /// Where a header or the stored frontier is damaged.
     pub fn frontier_to(&self, last: Height) -> Result<Frontier, StoreError> {
-        let stored = read_meta(&self.0.database, meta::FRONTIER, record::decode_frontier)?;
+        let stored = read_meta(&self.0.database, meta::FRONTIER, schema::decode_frontier)?;
         let mut frontier = stored
             .filter(|stored| stored.count() <= last.next().get())
             .unwrap_or_default();

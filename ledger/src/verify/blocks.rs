@@ -5,15 +5,15 @@
 
 use quipu_crypto::id::Height;
 
-use super::beside::{executed_height, last_height};
-use super::copy::{Copy, Cursor, Flaw};
 use super::partial::Absent;
+use super::raw_store::{Copy, Cursor, Flaw};
 use super::records;
 use super::report::{Finding, Kind, Level};
+use super::side_data::{executed_height, last_height};
 use super::source::{Packed, RawBlock, Source, record_is_of_transactions};
 use crate::block::Block;
 use crate::certificate::Certificate;
-use crate::store::record::{Family, height_key, meta};
+use crate::store::db::schema::{Family, height_key, meta};
 
 /// The blocks of a copy, read from the first to the last.
 pub(super) struct Blocks<'c> {

@@ -8,18 +8,18 @@
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
-use super::beside::last_height;
-use super::copy::{Copy, Cursor};
 use super::digest;
+use super::raw_store::{Copy, Cursor};
 use super::records::{Findings, height_in_meta};
 use super::report::{Finding, Kind, Place};
+use super::side_data::last_height;
 use crate::block::{Block, Executed, Header};
 use crate::codec;
 use crate::membership::Membership;
 use crate::result::{self, TransactionResult};
 use crate::rules::{Ancestors, ChainTip};
 use crate::store::Gap;
-use crate::store::record::{Family, ResultsRecord, decode_results_record, height_key, meta};
+use crate::store::db::schema::{Family, ResultsRecord, decode_results_record, height_key, meta};
 use crate::transaction::SignedTransaction;
 
 /// What a copy says that it has not.

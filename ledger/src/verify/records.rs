@@ -9,11 +9,12 @@ use std::cmp::Ordering;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, NetworkId};
 
-use super::copy::{Copy, Cursor, Flaw};
+use super::raw_store::{Copy, Cursor, Flaw};
 use super::report::{Finding, Kind, Place, VerifyError};
 use crate::codec;
 use crate::state::StateKey;
-use crate::store::record::{self, Family, SignedRecord, VoteRecord, meta};
+use crate::store::db::schema;
+use crate::store::db::schema::{Family, SignedRecord, VoteRecord, meta};
 use crate::store::{Gap, Known, Record, Records};
 
 /// Families that follow from the chain alone, in the order in which they are compared.
@@ -138,7 +139,7 @@ fn step(found: &Cursor<'_>, expected: Option<&Record>, family: Family) -> Result
 /// Whether a results record is the expected one but for the digest of the state, which a node does not know of heights
 /// that others have executed for it and no header names.
 fn lacks_digest(found: &[u8], expected: &[u8]) -> bool {
-    let read = |bytes| record::decode_results_record(bytes).ok();
+    let read = |bytes| schema::decode_results_record(bytes).ok();
     let (Some(found), Some(mut expected)) = (read(found), read(expected)) else {
         return false;
     };
@@ -185,22 +186,22 @@ fn finding(kind: Kind, family: Family, key: &[u8], what: &str) -> Finding {
     let unknown = || Place::Key(format!("{}/{}", family.name(), key.escape_ascii()));
     let (place, record) = match family {
         Family::Results => {
-            let place = record::decode_height_key(key).map_or_else(|_| unknown(), Place::Height);
+            let place = schema::decode_height_key(key).map_or_else(|_| unknown(), Place::Height);
             (place, "its results record".to_owned())
         }
         Family::State => {
             let place = StateKey::from_bytes(key).map_or_else(|_| unknown(), |key| Place::Key(key.to_string()));
             (place, "its value in the state".to_owned())
         }
-        Family::History => match record::decode_history_key(key) {
+        Family::History => match schema::decode_history_key(key) {
             Ok((key, version)) => (Place::Key(key.to_string()), format!("its history entry of {version}")),
             Err(_) => (unknown(), "the history entry".to_owned()),
         },
         Family::Transactions => {
-            let place = record::decode_id(key).map_or_else(|_| unknown(), |id| Place::Key(id.to_string()));
+            let place = schema::decode_id(key).map_or_else(|_| unknown(), |id| Place::Key(id.to_string()));
             (place, "its position in the index of transactions".to_owned())
         }
-        Family::Recent => match record::decode_recent_key(key) {
+        Family::Recent => match schema::decode_recent_key(key) {
             Ok(entry) => {
                 let what = format!("its entry in the replay memory (until {})", entry.expires_at);
                 (Place::Key(entry.id.to_string()), what)
@@ -281,7 +282,7 @@ fn judge_meta(key: &[u8], value: &[u8], network: NetworkId) -> Option<(Kind, &'s
         meta::GAP => codec::decode::<Gap>(value, 128).is_ok(),
         meta::SIGNED => codec::decode::<SignedRecord>(value, 96).is_ok(),
         _ if key.starts_with(meta::PROMISE) => {
-            record::decode_promise_key(key).is_ok() && record::decode_promise(value).is_ok()
+            schema::decode_promise_key(key).is_ok() && schema::decode_promise(value).is_ok()
         }
         _ => return Some((Kind::ExtraRecord, "is not one that a node writes")),
     };
@@ -291,7 +292,7 @@ fn judge_meta(key: &[u8], value: &[u8], network: NetworkId) -> Option<(Kind, &'s
 /// A height in `meta`, where it is there and can be read.
 pub(super) fn height_in_meta(copy: &Copy, key: &[u8]) -> Option<Height> {
     let bytes = copy.get(Family::Meta, key).ok().flatten()?;
-    record::decode_height_key(&bytes).ok()
+    schema::decode_height_key(&bytes).ok()
 }
 
 fn advance(records: &mut Records<'_>) -> Result<Option<Record>, VerifyError> {

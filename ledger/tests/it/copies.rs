@@ -2,8 +2,6 @@
 //! clear word, and no damage panics.
 #![cfg(feature = "store")]
 
-use crate::network;
-
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -16,9 +14,11 @@ use proptest::sample::Index;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_ledger::block::Block;
-use quipu_ledger::store::record::{Family, height_key, meta};
+use quipu_ledger::store::db::schema::{Family, height_key, meta};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::verify::{self, Finding, Place, VerifyError, VerifyOptions};
+
+use crate::network;
 
 fn cut_from(raw: &Raw, first: Height) {
     for height in first.get()..=TIP.get() {

@@ -4,7 +4,6 @@
 use std::fmt::Debug;
 use std::sync::OnceLock;
 
-use crate::network::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -23,13 +22,16 @@ use quipu_ledger::result::{Outcome, TransactionResult};
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::state::{StateKey, StoredValue};
 use quipu_ledger::store::Standing;
-use quipu_ledger::store::record::{
-    self, HeaderRecord, HistoryRecord, PromiseRecord, ResultsRecord, SignedRecord, VoteRecord,
+use quipu_ledger::store::db::schema;
+use quipu_ledger::store::db::schema::{
+    HeaderRecord, HistoryRecord, PromiseRecord, ResultsRecord, SignedRecord, VoteRecord,
 };
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_ledger::vote::{SignatureEntry, VoteStatement};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use crate::network::*;
 
 const CAP: usize = 1024 * 1024;
 
@@ -99,21 +101,21 @@ fn decode_all(bytes: &[u8]) {
             assert!(manifest.files.keys().all(|name| !name.contains('/') && name != ".."));
         }
     }
-    if let Ok((key, version)) = record::decode_history_key(bytes) {
-        assert_eq!(record::history_key(&key, version), bytes);
+    if let Ok((key, version)) = schema::decode_history_key(bytes) {
+        assert_eq!(schema::history_key(&key, version), bytes);
     }
-    ignore(record::decode_header_record(bytes));
-    ignore(record::decode_state_value(bytes));
-    ignore(record::decode_results_record(bytes));
-    ignore(record::decode_history_record(bytes));
-    ignore(record::decode_position(bytes));
-    ignore(record::decode_id(bytes));
-    ignore(record::decode_hash(bytes));
-    ignore(record::decode_frontier(bytes));
-    ignore(record::decode_recent_key(bytes));
-    ignore(record::decode_promise_key(bytes));
-    ignore(record::decode_promise(bytes));
-    ignore(record::decode_height_key(bytes));
+    ignore(schema::decode_header_record(bytes));
+    ignore(schema::decode_state_value(bytes));
+    ignore(schema::decode_results_record(bytes));
+    ignore(schema::decode_history_record(bytes));
+    ignore(schema::decode_position(bytes));
+    ignore(schema::decode_id(bytes));
+    ignore(schema::decode_hash(bytes));
+    ignore(schema::decode_frontier(bytes));
+    ignore(schema::decode_recent_key(bytes));
+    ignore(schema::decode_promise_key(bytes));
+    ignore(schema::decode_promise(bytes));
+    ignore(schema::decode_height_key(bytes));
 }
 
 /// The lines of a manifest with the last one made anew.
@@ -253,9 +255,9 @@ fn samples() -> &'static [Vec<u8>] {
         samples.push(codec::encode(&recovery()));
         samples.push(codec::encode(&blocks()[2].body().certificate));
         let key = StateKey::new(&Namespace::new("default").unwrap(), b"key");
-        samples.push(record::history_key(&key, Version::default()));
+        samples.push(schema::history_key(&key, Version::default()));
         samples.push(key.as_bytes().to_vec());
-        samples.push(record::promise_key(Slot(7)));
+        samples.push(schema::promise_key(Slot(7)));
         samples.push(codec::encode(&greatest_promise()));
         let outcomes = vec![Outcome::Applied; 20];
         let executed = Executed::genesis();
@@ -342,7 +344,7 @@ fn greatest_promise() -> PromiseRecord {
 #[test]
 fn the_greatest_promise_can_be_read_again() {
     let promise = greatest_promise();
-    assert_eq!(record::decode_promise(&codec::encode(&promise)), Ok(promise));
+    assert_eq!(schema::decode_promise(&codec::encode(&promise)), Ok(promise));
 }
 
 #[test]

@@ -3,11 +3,8 @@
 //! the first false block, and so does a program that shares no code with this one.
 #![cfg(feature = "store")]
 
-use crate::python;
-
 use std::path::Path;
 
-use crate::network::*;
 use quipu_crypto::id::{Height, Incarnation, NetworkId, Slot, Term};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, Body, Header, Items, Kind};
@@ -16,10 +13,13 @@ use quipu_ledger::export::{self, Writer};
 use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, SignedRequest};
 use quipu_ledger::recovery::{RECOVERY_LEAP, Recovered, RecoveryRequest, SignedRecovery};
 use quipu_ledger::rules::{self, ChainTip};
-use quipu_ledger::store::record::{Family, height_key, meta};
+use quipu_ledger::store::db::schema::{Family, height_key, meta};
 use quipu_ledger::store::{LogChange, Store};
 use quipu_ledger::verify::{self, Place, Report, VerifyOptions};
 use tempfile::TempDir;
+
+use crate::network::*;
+use crate::python;
 
 /// The outsider's keys: as many as the network has, none of them in it.
 fn stolen(number: u32) -> SecretKey {

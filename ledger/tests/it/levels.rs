@@ -8,15 +8,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-use crate::network::filled::{CERTIFIED, Filled, SECOND_OPENING, TIP, fill_to};
-use crate::network::raw::{Raw, original, verify_at};
-use crate::network::*;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
 use quipu_ledger::codec;
-use quipu_ledger::store::record::{Family, HeaderRecord, height_key, meta};
+use quipu_ledger::store::db::schema::{Family, HeaderRecord, height_key, meta};
 use quipu_ledger::verify::{self, Level, Place, Report, VerifyError, VerifyOptions};
 use tempfile::TempDir;
+
+use crate::network::filled::{CERTIFIED, Filled, SECOND_OPENING, TIP, fill_to};
+use crate::network::raw::{Raw, original, verify_at};
+use crate::network::*;
 
 const LEVELS: [Level; 3] = [Level::Headers, Level::Bodies, Level::Replay];
 

@@ -1,6 +1,5 @@
 //! The rules seen to accept a small chain, and to refuse each way of breaking it with the code that names it.
 
-use crate::network::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use quipu_crypto::hash::{Context, Hash};
@@ -10,11 +9,13 @@ use quipu_crypto::signature;
 use quipu_ledger::block::{Block, Body, Executed, Header};
 use quipu_ledger::certificate::{self, CertificateFault};
 use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, NodeRole, SignedRequest};
-use quipu_ledger::rules::quorum::QuorumFault;
+use quipu_ledger::quorum::QuorumFault;
 use quipu_ledger::rules::signatures::{self, TransactionFault};
 use quipu_ledger::rules::{self, ChainTip, Fault, ProposerClaims};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::vote::SignatureEntry;
+
+use crate::network::*;
 
 /// A chain of three nodes with block 0 and node 0's opening block.
 fn opened() -> ChainTip {

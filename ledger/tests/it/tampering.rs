@@ -1,8 +1,6 @@
 //! Every kind of record in a store changed, removed, swapped and added: verification finds it and names its place.
 #![cfg(feature = "store")]
 
-use crate::network;
-
 use std::path::Path;
 
 use network::filled::{CERTIFIED, EXECUTED, SECOND_OPENING, TIP};
@@ -14,9 +12,12 @@ use quipu_ledger::block::{Block, Executed, Items};
 use quipu_ledger::codec;
 use quipu_ledger::operation::Version;
 use quipu_ledger::rules::{self, ChainTip};
-use quipu_ledger::store::record::{self, Family, HeaderRecord, height_key, meta};
+use quipu_ledger::store::db::schema;
+use quipu_ledger::store::db::schema::{Family, HeaderRecord, height_key, meta};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::verify::{self, Place, VerifyOptions};
+
+use crate::network;
 
 /// First, last and two in between.
 fn some_of<T: Clone>(records: &[T]) -> Vec<T> {
@@ -83,7 +84,7 @@ fn the_store_has_every_kind_of_record() {
     let outcomes: std::collections::BTreeSet<String> = raw
         .records(Family::Results)
         .iter()
-        .flat_map(|(_, value)| record::decode_results_record(value).unwrap().outcomes)
+        .flat_map(|(_, value)| schema::decode_results_record(value).unwrap().outcomes)
         .map(|outcome| format!("{outcome:?}"))
         .collect();
     assert_eq!(outcomes.len(), 7, "{outcomes:?}");
@@ -381,7 +382,7 @@ fn the_index_of_expired_transactions_is_compared() {
 
     let position = |height, position| {
         let height = Height(height);
-        Some(record::encode_position(Version { height, position }))
+        Some(schema::encode_position(Version { height, position }))
     };
     let found = |id: &[u8], position: Option<Vec<u8>>| {
         let copy = copy_of(dir.path());
@@ -460,7 +461,7 @@ fn records_of_meta_are_named() {
             raw.put(Family::Meta, name, &value);
         });
     }
-    let promise = record::promise_key(Slot(1));
+    let promise = schema::promise_key(Slot(1));
     for name in [meta::VOTE, meta::COMMIT, meta::START, meta::SIGNED, &promise] {
         check("changed_record", name, &|raw| {
             raw.put(Family::Meta, name, &[0xff; 7]);

@@ -19,7 +19,7 @@ use quipu_ledger::recovery::{RECOVERY_LEAP, RecoveryRequest, SignedRecovery};
 use quipu_ledger::result::{Outcome, Reason, TransactionResult};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::state::{Digesting, StateKey};
-use quipu_ledger::store::record::{
+use quipu_ledger::store::db::schema::{
     Family, PromiseRecord, SignedRecord, VoteRecord, decode_results_record, decode_state_value,
 };
 use quipu_ledger::store::{Executor, LogChange, Store};
@@ -593,7 +593,7 @@ fn the_vectors_are_what_the_code_makes() {
 }
 
 fn records_at(store: &Store, height: Height) -> Vec<u8> {
-    let key = quipu_ledger::store::record::height_key(height);
+    let key = quipu_ledger::store::db::schema::height_key(height);
     let mut records = store.records(Family::Results).unwrap().map(|record| record.unwrap());
     records.find(|(found, _)| **found == key).unwrap().1.into_vec()
 }

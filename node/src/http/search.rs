@@ -6,7 +6,7 @@ use std::str::FromStr;
 use axum::extract::State;
 use axum::response::Response;
 use quipu_crypto::id::TransactionId;
-use quipu_ledger::store::record::{Family, decode_id};
+use quipu_ledger::store::db::schema::{Family, decode_id};
 use quipu_ledger::store::{Store, StoreError};
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -16,8 +16,8 @@ use quipu_crypto::id::{BlockId, Height, Slot};
 use quipu_crypto::signature::Signature;
 use quipu_ledger::certificate::{self, Certificate, CertificateFault};
 use quipu_ledger::evidence::SignedHeader;
+use quipu_ledger::quorum::QuorumFault;
 use quipu_ledger::rules::ChainTip;
-use quipu_ledger::rules::quorum::QuorumFault;
 use quipu_ledger::vote::SignatureEntry;
 
 use super::{Action, Moment, Replica, frame};

@@ -12,7 +12,7 @@ use quipu_consensus::input::Tick;
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::Items;
 use quipu_ledger::membership::{Membership, Node, SignedRequest};
-use quipu_ledger::rules::quorum::majority;
+use quipu_ledger::quorum::majority;
 
 use super::{Action, Moment, Replica};
 use crate::address;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use quipu_consensus::input::Tick;
 use quipu_crypto::id::{Slot, TimeMs};
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
-use quipu_ledger::rules::quorum;
+use quipu_ledger::quorum;
 
 use crate::client_protocol::ClockStatus;
 

@@ -19,7 +19,7 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::{Membership, Node};
 use quipu_ledger::recovery::{RECOVERY_LEAP, Recovered, RecoveryRequest, SignedRecovery};
 use quipu_ledger::rules::{self, ChainTip, Fault};
-use quipu_ledger::store::record::VoteRecord;
+use quipu_ledger::store::db::schema::VoteRecord;
 use quipu_ledger::store::{LogChange, Store};
 use tokio::task::JoinSet;
 

@@ -2,10 +2,10 @@
 
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::block::Block;
+use quipu_ledger::display::in_line;
 use quipu_ledger::membership::{Member, Membership};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::result::Outcome;
-use quipu_ledger::shown::in_line;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::client_protocol::Receipt;
 use quipu_node::http::{operations_json, outlines_json};

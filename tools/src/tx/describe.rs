@@ -2,9 +2,9 @@
 //!
 //! Keys and values are chosen by users, so they are escaped and long ones are shortened.
 
+use quipu_ledger::display::in_line;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::result::{Outcome, Reason};
-use quipu_ledger::shown::in_line;
 use quipu_node::client_protocol::Rejection;
 
 use crate::failure::rejection_text;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use quipu_ledger::shown::in_line;
+use quipu_ledger::display::in_line;
 use quipu_node::client::file_hash;
 
 use crate::failure::Failure;

@@ -9,7 +9,7 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::codec::{self, DecodeError};
 use quipu_ledger::export::{Chain, ChainError, EXPORT_TITLE, ExportError, ExportFault, Exported, Reader};
 use quipu_ledger::store::Gap;
-use quipu_ledger::store::record::{Family, height_key, meta};
+use quipu_ledger::store::db::schema::{Family, height_key, meta};
 use quipu_ledger::verify::VerifyError;
 
 use super::network::filled::{CERTIFIED, EXECUTED, TIP};

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use quipu_ledger::state::StateKey;
-use quipu_ledger::store::record::{self, Family};
+use quipu_ledger::store::db::schema;
+use quipu_ledger::store::db::schema::Family;
 use quipu_ledger::verify::{self, Place, Report, VerifyError, VerifyOptions};
 use rocksdb::{DB, IteratorMode, Options};
 use tempfile::TempDir;
@@ -116,12 +117,12 @@ pub fn key(name: &str) -> Place {
 pub fn place(family: Family, record: &[u8]) -> Place {
     match family {
         Family::Headers | Family::Bodies | Family::Results | Family::Certificates => {
-            Place::Height(record::decode_height_key(record).unwrap())
+            Place::Height(schema::decode_height_key(record).unwrap())
         }
         Family::State => Place::Key(StateKey::from_bytes(record).unwrap().to_string()),
-        Family::History => Place::Key(record::decode_history_key(record).unwrap().0.to_string()),
-        Family::Transactions => Place::Key(record::decode_id(record).unwrap().to_string()),
-        Family::Recent => Place::Key(record::decode_recent_key(record).unwrap().id.to_string()),
+        Family::History => Place::Key(schema::decode_history_key(record).unwrap().0.to_string()),
+        Family::Transactions => Place::Key(schema::decode_id(record).unwrap().to_string()),
+        Family::Recent => Place::Key(schema::decode_recent_key(record).unwrap().id.to_string()),
         Family::Places => Place::Key(StateKey::from_bytes(record).unwrap().to_string()),
         Family::Journal | Family::Pieces => Place::Key(format!("{}/{}", family.name(), record.escape_ascii())),
         Family::Meta => Place::Key(format!("meta/{}", record.escape_ascii())),

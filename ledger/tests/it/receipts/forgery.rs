@@ -7,9 +7,9 @@ use quipu_crypto::merkle::InclusionProof;
 use quipu_ledger::certificate::CertificateFault;
 use quipu_ledger::codec;
 use quipu_ledger::membership::{Membership, MembershipRecord};
+use quipu_ledger::quorum::QuorumFault;
 use quipu_ledger::receipt::{Demands, Footing, Receipt, ReceiptFault, Roll, Since, Step};
 use quipu_ledger::result::{Outcome, Reason, TransactionResult};
-use quipu_ledger::rules::quorum::QuorumFault;
 
 use super::chain::*;
 use super::network::*;

@@ -20,7 +20,7 @@ use quipu_ledger::rules::ChainTip;
 use quipu_ledger::snapshot::{
     Arrival, ArrivalError, Assembled, Deceit, HeaderRun, Image, Past, PastBlock, SignedManifest, Wanted,
 };
-use quipu_ledger::store::record::{Family, VoteRecord};
+use quipu_ledger::store::db::schema::{Family, VoteRecord};
 use quipu_ledger::store::{Executor, LogChange, Store, StoreOptions, Workers};
 use quipu_ledger::verify::{self, VerifyOptions};
 use tempfile::TempDir;

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::export;
-use quipu_ledger::store::record::{self, Family};
+use quipu_ledger::store::db::schema;
+use quipu_ledger::store::db::schema::Family;
 use quipu_ledger::store::{LogChange, OnDisk, Store, StoreError, StoreOptions};
 use quipu_ledger::verify::{self, Report, VerifyError, VerifyOptions};
 
@@ -119,7 +120,7 @@ fn an_uncompacted_store_is_read_and_then_compacted_with_few_open_files() {
     ] {
         let copy = copy_of(old.path());
         let database = aged::raw(copy.path());
-        let (handle, key) = (database.cf_handle(family.name()).unwrap(), record::index_key(number));
+        let (handle, key) = (database.cf_handle(family.name()).unwrap(), schema::index_key(number));
         match value {
             Some(value) => database.put_cf(handle, key, value).unwrap(),
             None => database.delete_cf(handle, key).unwrap(),

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::block::{Block, HEADER_VERSION};
-use quipu_ledger::store::record::{self, Family};
+use quipu_ledger::store::db::schema;
+use quipu_ledger::store::db::schema::Family;
 use quipu_ledger::store::{BlockDamage, Executor, LogChange, RecordDamage, Store, StoreError};
 
 use super::{append, create, open};
@@ -67,7 +68,7 @@ fn damage(change: impl FnOnce(&rocksdb::DB)) -> BlockDamage {
 
 pub(crate) fn change(database: &rocksdb::DB, family: Family, height: u64, change: impl FnOnce(&mut Vec<u8>)) {
     let handle = database.cf_handle(family.name()).unwrap();
-    let key = record::height_key(Height(height));
+    let key = schema::height_key(Height(height));
     let mut value = database.get_cf(handle, key).unwrap().unwrap();
     change(&mut value);
     database.put_cf(handle, key, value).unwrap();
@@ -99,7 +100,7 @@ fn what_is_missing_or_elsewhere_is_found() {
     let remove = |family: Family| {
         move |database: &rocksdb::DB| {
             let handle = database.cf_handle(family.name()).unwrap();
-            database.delete_cf(handle, record::height_key(Height(3))).unwrap();
+            database.delete_cf(handle, schema::height_key(Height(3))).unwrap();
         }
     };
     assert_eq!(damage(remove(Family::Bodies)), BlockDamage::NoBody);
@@ -107,7 +108,7 @@ fn what_is_missing_or_elsewhere_is_found() {
     let take = |family: Family| {
         move |database: &rocksdb::DB| {
             let handle = database.cf_handle(family.name()).unwrap();
-            let other = database.get_cf(handle, record::height_key(Height(2))).unwrap().unwrap();
+            let other = database.get_cf(handle, schema::height_key(Height(2))).unwrap().unwrap();
             change(database, family, 3, |value| *value = other);
         }
     };
@@ -132,7 +133,7 @@ fn a_block_left_from_before_is_found_at_every_height_below_the_tip() {
         store.write_log(&append(&old[1..]), true).unwrap();
         drop(store);
         let database = raw(dir.path());
-        let key = record::height_key(Height(stale));
+        let key = schema::height_key(Height(stale));
         let left = [Family::Headers, Family::Bodies].map(|family| {
             (
                 family,

@@ -7,7 +7,8 @@ use quipu_ledger::execute::Remembered;
 use quipu_ledger::limits::REPLAY_PURGE_STEP_MS;
 use quipu_ledger::operation::{Condition, Namespace};
 use quipu_ledger::rules;
-use quipu_ledger::store::{Executor, Store, StoreError, Workers, record};
+use quipu_ledger::store::db::schema;
+use quipu_ledger::store::{Executor, Store, StoreError, Workers};
 
 use super::{append, assert_equal, create, open, small};
 use crate::model::{self, Model};
@@ -187,7 +188,7 @@ fn any_number_of_threads_makes_the_same_store() {
         }
         assert_equal(&store, &model);
         let records = |family| store.records(family).unwrap().map(Result::unwrap).collect::<Vec<_>>();
-        stores.push(record::Family::ALL.map(records));
+        stores.push(schema::Family::ALL.map(records));
     }
     for store in &stores[1..] {
         assert_eq!(store, &stores[0]);
@@ -274,7 +275,7 @@ fn an_executor_refuses_what_does_not_belong_together() {
     drop(Executor::open(&store).unwrap());
     drop(store);
     let settings = rocksdb::Options::default();
-    let families = record::Family::ALL.map(record::Family::name);
+    let families = schema::Family::ALL.map(schema::Family::name);
     let raw = rocksdb::DB::open_cf(&settings, dir.path(), families).unwrap();
     raw.put_cf(raw.cf_handle("meta").unwrap(), "lattice", [1; 2048])
         .unwrap();

@@ -16,14 +16,14 @@ mod repair;
 
 use std::path::Path;
 
+use model::Model;
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_ledger::block::Block;
 use quipu_ledger::execute::Progress;
 use quipu_ledger::state::StateKey;
-use quipu_ledger::store::record::{self, Family};
+use quipu_ledger::store::db::schema;
+use quipu_ledger::store::db::schema::Family;
 use quipu_ledger::store::{LogChange, Store, StoreOptions};
-
-use model::Model;
 
 /// Small enough that many tests run side by side.
 fn small() -> StoreOptions {
@@ -55,7 +55,7 @@ fn assert_equal(store: &Store, model: &Model) {
         .map(|found| {
             let (key, value) = found.unwrap();
             let key = StateKey::from_bytes(&key).unwrap();
-            let stored = record::decode_state_value(&value).unwrap();
+            let stored = schema::decode_state_value(&value).unwrap();
             (
                 (key.namespace().to_owned(), key.key().to_vec()),
                 (stored.version, stored.value),
@@ -72,7 +72,7 @@ fn assert_equal(store: &Store, model: &Model) {
         .map(|found| {
             let (key, value) = found.unwrap();
             assert!(value.is_empty());
-            let entry = record::decode_recent_key(&key).unwrap();
+            let entry = schema::decode_recent_key(&key).unwrap();
             (entry.expires_at, entry.id)
         })
         .collect();
@@ -84,8 +84,8 @@ fn assert_equal(store: &Store, model: &Model) {
         .map(|found| {
             let (key, value) = found.unwrap();
             (
-                record::decode_id(&key).unwrap(),
-                record::decode_position(&value).unwrap(),
+                schema::decode_id(&key).unwrap(),
+                schema::decode_position(&value).unwrap(),
             )
         })
         .collect();
@@ -98,8 +98,8 @@ fn assert_equal(store: &Store, model: &Model) {
         .zip(0..)
         .map(|(found, height)| {
             let (key, value) = found.unwrap();
-            assert_eq!(record::decode_height_key(&key).unwrap(), Height(height));
-            let record = record::decode_results_record(&value).unwrap();
+            assert_eq!(schema::decode_height_key(&key).unwrap(), Height(height));
+            let record = schema::decode_results_record(&value).unwrap();
             (record.executed, record.outcomes)
         })
         .collect();
@@ -119,8 +119,8 @@ fn assert_history(store: &Store, model: &Model) {
         .unwrap()
         .map(|found| {
             let (key, value) = found.unwrap();
-            let (key, version) = record::decode_history_key(&key).unwrap();
-            let deleted = record::decode_history_record(&value).unwrap().deleted;
+            let (key, version) = schema::decode_history_key(&key).unwrap();
+            let deleted = schema::decode_history_record(&value).unwrap().deleted;
             (key, version, deleted)
         })
         .collect();
@@ -135,7 +135,7 @@ fn assert_history(store: &Store, model: &Model) {
                 .map(move |(version, _, value)| (key.clone(), *version, value.is_none()))
         })
         .collect();
-    expected.sort_by_key(|(key, version, _)| record::history_key(key, *version));
+    expected.sort_by_key(|(key, version, _)| schema::history_key(key, *version));
     assert_eq!(history, expected, "history");
 }
 

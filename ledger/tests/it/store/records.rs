@@ -9,41 +9,42 @@ use quipu_ledger::execute::Remembered;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::state::{StateKey, StoredValue};
-use quipu_ledger::store::record::{
-    self, HeaderRecord, HistoryRecord, PromiseRecord, ResultsRecord, SignedRecord, VoteRecord,
+use quipu_ledger::store::db::schema;
+use quipu_ledger::store::db::schema::{
+    HeaderRecord, HistoryRecord, PromiseRecord, ResultsRecord, SignedRecord, VoteRecord,
 };
 
 /// What each decoder makes of `bytes`, encoded again: must be nothing or `bytes`.
 fn again(bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
     vec![
-        record::decode_height_key(bytes)
+        schema::decode_height_key(bytes)
             .ok()
-            .map(|height| record::height_key(height).to_vec()),
-        record::decode_promise_key(bytes).ok().map(record::promise_key),
-        record::decode_header_record(bytes)
-            .ok()
-            .map(|record| codec::encode(&record)),
-        record::decode_state_value(bytes)
-            .ok()
-            .map(|stored| record::encode_state_value(stored.as_ref())),
-        record::decode_results_record(bytes)
+            .map(|height| schema::height_key(height).to_vec()),
+        schema::decode_promise_key(bytes).ok().map(schema::promise_key),
+        schema::decode_header_record(bytes)
             .ok()
             .map(|record| codec::encode(&record)),
-        record::decode_history_key(bytes)
+        schema::decode_state_value(bytes)
             .ok()
-            .map(|(key, version)| record::history_key(&key, version)),
-        record::decode_history_record(bytes)
+            .map(|stored| schema::encode_state_value(stored.as_ref())),
+        schema::decode_results_record(bytes)
             .ok()
             .map(|record| codec::encode(&record)),
-        record::decode_position(bytes).ok().map(record::encode_position),
-        record::decode_id(bytes).ok().map(|id| id.0.as_bytes().to_vec()),
-        record::decode_recent_key(bytes)
+        schema::decode_history_key(bytes)
             .ok()
-            .map(|entry| record::recent_key(&entry).to_vec()),
-        record::decode_incarnation(bytes)
+            .map(|(key, version)| schema::history_key(&key, version)),
+        schema::decode_history_record(bytes)
+            .ok()
+            .map(|record| codec::encode(&record)),
+        schema::decode_position(bytes).ok().map(schema::encode_position),
+        schema::decode_id(bytes).ok().map(|id| id.0.as_bytes().to_vec()),
+        schema::decode_recent_key(bytes)
+            .ok()
+            .map(|entry| schema::recent_key(&entry).to_vec()),
+        schema::decode_incarnation(bytes)
             .ok()
             .map(|incarnation| incarnation.0.to_vec()),
-        record::decode_frontier(bytes)
+        schema::decode_frontier(bytes)
             .ok()
             .map(|frontier| codec::encode(&frontier)),
         StateKey::from_bytes(bytes).ok().map(|key| key.as_bytes().to_vec()),
@@ -110,17 +111,17 @@ fn valid() -> impl Strategy<Value = Vec<Vec<u8>>> {
         let results = ResultsRecord { executed, outcomes };
         vec![
             key.as_bytes().to_vec(),
-            record::history_key(&key, version),
-            record::encode_state_value(stored.as_ref()),
+            schema::history_key(&key, version),
+            schema::encode_state_value(stored.as_ref()),
             codec::encode(&header),
             codec::encode(&results),
             codec::encode(&HistoryRecord {
                 deleted: flag,
                 operation: small,
             }),
-            record::encode_position(version),
-            record::recent_key(&entry).to_vec(),
-            record::promise_key(Slot(small)),
+            schema::encode_position(version),
+            schema::recent_key(&entry).to_vec(),
+            schema::promise_key(Slot(small)),
             codec::encode(&VoteRecord {
                 term: Term(number),
                 voted_for: flag.then_some(Slot(small)),
@@ -176,9 +177,9 @@ proptest! {
     fn keys_sort_as_what_they_stand_for(a in (state_key(), version()), b in (state_key(), version())) {
         let order = |key: &StateKey| (key.namespace().len(), key.namespace().to_owned(), key.key().to_vec());
         prop_assert_eq!(a.0.as_bytes().cmp(b.0.as_bytes()), order(&a.0).cmp(&order(&b.0)));
-        let (one, two) = (record::history_key(&a.0, a.1), record::history_key(&a.0, b.1));
+        let (one, two) = (schema::history_key(&a.0, a.1), schema::history_key(&a.0, b.1));
         prop_assert_eq!(one.cmp(&two), a.1.cmp(&b.1));
-        prop_assert!(a.0 == b.0 || !one.starts_with(&record::history_prefix(&b.0)));
+        prop_assert!(a.0 == b.0 || !one.starts_with(&schema::history_prefix(&b.0)));
     }
 }
 
@@ -194,15 +195,15 @@ fn the_longest_records_are_within_their_caps() {
     };
     let outcomes = vec![failed; quipu_ledger::limits::MAX_BLOCK_TRANSACTIONS];
     let results = ResultsRecord { executed, outcomes };
-    assert_eq!(record::decode_results_record(&codec::encode(&results)), Ok(results));
+    assert_eq!(schema::decode_results_record(&codec::encode(&results)), Ok(results));
     let version = Version {
         height: Height::MAX,
         position: u32::MAX,
     };
-    assert_eq!(record::decode_position(&record::encode_position(version)), Ok(version));
+    assert_eq!(schema::decode_position(&schema::encode_position(version)), Ok(version));
     let history = HistoryRecord {
         deleted: true,
         operation: u32::MAX,
     };
-    assert_eq!(record::decode_history_record(&codec::encode(&history)), Ok(history));
+    assert_eq!(schema::decode_history_record(&codec::encode(&history)), Ok(history));
 }

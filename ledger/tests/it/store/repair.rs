@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
-use quipu_ledger::store::record::{self, Family};
+use quipu_ledger::store::db::schema;
+use quipu_ledger::store::db::schema::Family;
 use quipu_ledger::store::{BlockDamage, Executor, LogChange, OnDisk, Store, StoreError};
 use rocksdb::DB;
 
@@ -39,7 +40,7 @@ fn stored(dir: &Path, blocks: &[Block]) {
 
 fn remove(database: &DB, family: Family, height: u64) {
     let handle = database.cf_handle(family.name()).unwrap();
-    database.delete_cf(handle, record::height_key(Height(height))).unwrap();
+    database.delete_cf(handle, schema::height_key(Height(height))).unwrap();
 }
 
 /// Restores what can be, until all is readable; answers with the heights, in the order in which they were.
@@ -110,7 +111,7 @@ fn a_record_of_another_height_is_written_over() {
     let misdirected = |database: &DB| {
         for family in [Family::Headers, Family::Bodies] {
             let handle = database.cf_handle(family.name()).unwrap();
-            let other = database.get_cf(handle, record::height_key(Height(2))).unwrap().unwrap();
+            let other = database.get_cf(handle, schema::height_key(Height(2))).unwrap().unwrap();
             change(database, family, 5, |value| *value = other);
         }
     };
@@ -128,7 +129,7 @@ fn a_sound_block_that_does_not_belong_there_is_written_over() {
     let (database, stale) = (raw(dir.path()), raw(elsewhere.path()));
     for family in [Family::Headers, Family::Bodies] {
         let handle = stale.cf_handle(family.name()).unwrap();
-        let old = stale.get_cf(handle, record::height_key(Height(5))).unwrap().unwrap();
+        let old = stale.get_cf(handle, schema::height_key(Height(5))).unwrap().unwrap();
         change(&database, family, 5, |value| *value = old);
     }
     drop(database);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quipu_crypto::id::Height;
 use quipu_ledger::store::Store;
-use quipu_ledger::store::record::{Family, height_key};
+use quipu_ledger::store::db::schema::{Family, height_key};
 use quipu_node::client::Client;
 use quipu_node::client_protocol::{Answer, Call};
 use rocksdb::DB;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quipu_consensus::message::{Hello, Message};
 use quipu_crypto::id::{BlockId, Incarnation, Term};
 use quipu_ledger::rules::{ChainTip, NoAncestors};
-use quipu_ledger::store::record::Family;
+use quipu_ledger::store::db::schema::Family;
 use quipu_node::client_protocol::Answer;
 use quipu_node::init::{self, Wish};
 use quipu_node::inspect::{Finding, Inspector};

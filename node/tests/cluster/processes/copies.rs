@@ -1,10 +1,9 @@
 //! Keeps how the copies of a stopped network are compared: equal record for record, and each verified from genesis.
 
 use quipu_crypto::hash::Hash;
-use quipu_ledger::codec;
 use quipu_ledger::store::Store;
-use quipu_ledger::store::record::{Family, decode_results_record};
-use quipu_ledger::verify;
+use quipu_ledger::store::db::schema::{Family, decode_results_record};
+use quipu_ledger::{codec, verify};
 
 use super::Processes;
 

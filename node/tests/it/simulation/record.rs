@@ -14,8 +14,8 @@ use quipu_ledger::certificate::{Certificate, CommitStatement};
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Version;
+use quipu_ledger::quorum;
 use quipu_ledger::result::{Outcome, Reason, TransactionResult};
-use quipu_ledger::rules::quorum;
 use quipu_node::client_protocol::Receipt;
 
 use super::derived::Derived;

@@ -6,9 +6,9 @@
 
 use std::fmt;
 
+use quipu_ledger::display::in_line;
 use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_OPERATIONS};
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
-use quipu_ledger::shown::in_line;
 use serde::Deserialize;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};

@@ -10,7 +10,7 @@ use quipu_crypto::key::PublicKey;
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::transaction::{TRANSACTION_VERSION, TransactionBody};
-use quipu_ledger::{codec, shown};
+use quipu_ledger::{codec, display};
 use serde_json::{Value, json};
 
 use super::entries::{Entries, Entry};
@@ -151,7 +151,7 @@ impl Survey {
 }
 
 fn shortened(bytes: &[u8]) -> String {
-    let mut text = shown::in_line(bytes);
+    let mut text = display::in_line(bytes);
     if let Some((end, _)) = text.char_indices().nth(SHOWN_CHARS) {
         text.replace_range(end.., "...");
     }

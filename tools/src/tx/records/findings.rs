@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::io;
 
-use quipu_ledger::shown;
+use quipu_ledger::display;
 
 use crate::output::Output;
 
@@ -86,7 +86,7 @@ impl std::error::Error for Problem {}
 pub(crate) fn quoted(text: &str) -> String {
     let start: String = text.chars().take(QUOTED_CHARS).collect();
     let more = if start.len() < text.len() { "..." } else { "" };
-    format!("'{}{more}'", shown::in_line(start.as_bytes()))
+    format!("'{}{more}'", display::in_line(start.as_bytes()))
 }
 
 /// A list of names for a message.

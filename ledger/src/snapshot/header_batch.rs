@@ -1,0 +1,248 @@
+//! Keeps runs of headers: how the chain travels ahead of its bodies, and how it is judged.
+//!
+//! Invariants: a run ends with a block that a certificate shows to be final, so nothing of it is kept unproven; who
+//! may sign is read from the membership blocks in it, which travel whole. Leaves whom to ask to the node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quipu_crypto::hash::{Context, Hash};
+use quipu_crypto::id::Height;
+use quipu_crypto::signature::Signature;
+use serde::{Deserialize, Serialize};
+
+use super::backfill::header;
+use crate::block::{Block, BlockError, Header, Kind};
+use crate::certificate::{self, Certificate, CertificateFault};
+use crate::codec;
+use crate::limits::{MAX_HEADER_BYTES, MAX_HEADER_RUN, RUN_BYTES};
+use crate::membership::Membership;
+use crate::rules::{Ancestors, ChainTip, Fault, ProposerClaims};
+use crate::store::db::schema::{Family, decode_height_key, height_key};
+use crate::store::{Store, StoreError};
+
+/// Headers that follow on each other, and what shows the last of them to be final.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeaderRun {
+    /// In order of height.
+    #[serde(deserialize_with = "codec::at_most::<_, _, MAX_HEADER_RUN>")]
+    pub links: Vec<HeaderLink>,
+    /// Of the last one.
+    pub certificate: Certificate,
+}
+
+/// A header as it travels ahead of its body.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeaderLink {
+    /// Its encoding.
+    #[serde(with = "serde_bytes")]
+    pub header: Vec<u8>,
+    /// The proposer's.
+    pub signature: Option<Signature>,
+    /// Of a membership block, and of no other.
+    pub body: Option<serde_bytes::ByteBuf>,
+}
+
+/// What is wrong with a run.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RunFault {
+    /// It is empty.
+    #[error("it has no header")]
+    Empty,
+    /// A header, or a membership block, is not well-formed.
+    #[error("header {height}: {error}")]
+    Form {
+        /// Where.
+        height: Height,
+        /// What is wrong.
+        error: BlockError,
+    },
+    /// A header breaks a rule of the chain.
+    #[error("header {height}: {fault}")]
+    Rule {
+        /// Where.
+        height: Height,
+        /// Which.
+        fault: Box<Fault>,
+    },
+    /// The last one is not shown to be final.
+    #[error("the certificate of header {height}: {fault}")]
+    Certificate {
+        /// Where.
+        height: Height,
+        /// Why.
+        fault: CertificateFault,
+    },
+}
+
+/// A run that was found good.
+pub(crate) struct Judged {
+    /// The chain with it.
+    pub(crate) tip: ChainTip,
+    /// What was judged, in order of height.
+    pub(crate) links: Vec<(Height, Hash, HeaderLink)>,
+    /// Of the last one.
+    pub(crate) certificate: Certificate,
+    /// The same again, for what follows.
+    pub(super) known: Known,
+}
+
+impl Store {
+    /// Headers from `first` on, up to one that is shown to be final; `None` where none of the next ones is.
+    ///
+    /// # Errors
+    /// Where a record is damaged.
+    pub fn header_run(&self, first: Height) -> Result<Option<HeaderRun>, StoreError> {
+        let (mut most, mut longer) = (MAX_HEADER_RUN, None);
+        while let Some(run) = self.short_run(first, most)? {
+            if most == 1 || run.length() <= RUN_BYTES.saturating_mul(3) / 2 {
+                return Ok(Some(run));
+            }
+            // Membership blocks may be long: then fewer at a time, where there is a certificate for that.
+            longer = Some(run);
+            most /= 2;
+        }
+        Ok(longer)
+    }
+
+    fn short_run(&self, first: Height, most: usize) -> Result<Option<HeaderRun>, StoreError> {
+        let most = u64::try_from(most).unwrap_or(u64::MAX);
+        let mut last = None;
+        // Half a run is enough where there is a certificate within; else the next one ends it.
+        for record in self.view()?.records_from(Family::Certificates, &height_key(first))? {
+            let height = decode_height_key(&record?.0).map_or(Height(u64::MAX), |height| height);
+            let length = height.since(first).saturating_add(1);
+            if length > most || (last.is_some() && length > most.div_ceil(2)) {
+                break;
+            }
+            last = Some(height);
+        }
+        let Some(last) = last.filter(|last| *last <= self.tip().height) else {
+            return Ok(None);
+        };
+        let Some(certificate) = self.certificate(last)? else {
+            return Ok(None);
+        };
+        let mut links = Vec::new();
+        let mut height = first;
+        while height <= last {
+            links.push(self.header_link(height)?);
+            height = height.next();
+        }
+        Ok(Some(HeaderRun { links, certificate }))
+    }
+
+    fn header_link(&self, height: Height) -> Result<HeaderLink, StoreError> {
+        let record = self.header_record(height)?;
+        let kind = header(self, height)?.kind;
+        let body = match kind {
+            Kind::Membership => self.block(height)?.map(|block| block.body_bytes().to_vec().into()),
+            Kind::Opening | Kind::Transactions => None,
+        };
+        Ok(HeaderLink {
+            header: record.header,
+            signature: record.signature,
+            body,
+        })
+    }
+}
+
+impl HeaderRun {
+    /// About how many bytes it takes.
+    #[must_use]
+    pub fn length(&self) -> usize {
+        let bytes = self.links.iter().map(|link| {
+            let body = link.body.as_ref().map_or(0, |body| body.len());
+            link.header.len().saturating_add(body).saturating_add(80)
+        });
+        bytes.fold(0, usize::saturating_add)
+    }
+
+    /// Judges the run as what follows on `tip`; `stored` has the chain up to there.
+    pub(crate) fn judge(self, tip: &ChainTip, stored: &dyn Ancestors) -> Result<Judged, RunFault> {
+        let mut tip = tip.clone();
+        let mut ahead = Ahead::new(stored);
+        let mut claims = ProposerClaims::default();
+        let mut links = Vec::with_capacity(self.links.len());
+        for link in self.links {
+            let height = tip.id().height.next();
+            let form = |error| RunFault::Form { height, error };
+            let rule = |fault: Fault| RunFault::Rule {
+                height,
+                fault: Box::new(fault),
+            };
+            tip = if let Some(body) = &link.body {
+                let block = Block::from_parts(link.header.clone(), link.signature, body.to_vec()).map_err(form)?;
+                if block.header().kind != Kind::Membership {
+                    return Err(form(BlockError::WrongKind));
+                }
+                tip.check_among(&block, &ahead).map_err(rule)?
+            } else {
+                let error = |error| form(BlockError::Decode { part: "header", error });
+                let header: Header = codec::decode(&link.header, MAX_HEADER_BYTES).map_err(error)?;
+                let hash = Hash::of(Context::Header, &[&link.header]);
+                let next = tip.check_header(&header, hash).map_err(rule)?;
+                claims
+                    .push(tip.membership(), &header, hash, link.signature)
+                    .map_err(rule)?;
+                next
+            };
+            ahead.extend(&tip);
+            links.push((height, tip.id().hash, link));
+        }
+        let height = links.last().map(|(height, ..)| *height).ok_or(RunFault::Empty)?;
+        claims.check().map_err(|(height, fault)| RunFault::Rule {
+            height,
+            fault: Box::new(fault),
+        })?;
+        certificate::judge(&self.certificate, tip.header(), tip.membership())
+            .map_err(|fault| RunFault::Certificate { height, fault })?;
+        Ok(Judged {
+            tip,
+            links,
+            certificate: self.certificate,
+            known: ahead.known,
+        })
+    }
+}
+
+/// Headers that were judged, and the memberships among them.
+#[derive(Default)]
+pub(super) struct Known {
+    pub(super) headers: BTreeMap<Height, (Hash, Header)>,
+    pub(super) memberships: BTreeMap<Height, Arc<Membership>>,
+}
+
+/// The stored chain with the headers that were judged since.
+struct Ahead<'a> {
+    stored: &'a dyn Ancestors,
+    known: Known,
+}
+
+impl<'a> Ahead<'a> {
+    fn new(stored: &'a dyn Ancestors) -> Self {
+        let known = Known::default();
+        Self { stored, known }
+    }
+
+    fn extend(&mut self, tip: &ChainTip) {
+        let id = tip.id();
+        self.known.headers.insert(id.height, (id.hash, tip.header().clone()));
+        if tip.header().kind == Kind::Membership {
+            let membership = Arc::clone(tip.membership());
+            self.known.memberships.insert(id.height, membership);
+        }
+    }
+}
+
+impl Ancestors for Ahead<'_> {
+    fn header(&self, height: Height) -> Option<(Hash, Header)> {
+        let ahead = self.known.headers.get(&height).cloned();
+        ahead.or_else(|| self.stored.header(height))
+    }
+
+    fn membership(&self, height: Height) -> Option<Arc<Membership>> {
+        let ahead = self.known.memberships.get(&height).cloned();
+        ahead.or_else(|| self.stored.membership(height))
+    }
+}

@@ -1,0 +1,493 @@
+//! Keeps the rim to RocksDB: one handle, families by name, errors as ours. Nothing else in the crate calls RocksDB.
+//!
+//! Invariant: a batch is written whole or not at all. Leaves what a batch may hold to `log` and `executor`.
+
+pub(crate) mod blob_gc;
+pub(crate) mod compactor;
+pub(crate) mod open_files;
+pub(crate) mod options;
+pub(crate) mod scan;
+pub mod schema;
+pub(crate) mod stats;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use rocksdb::checkpoint::Checkpoint;
+use rocksdb::{
+    BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, DBRawIterator, ErrorKind, LiveFile, ReadOptions,
+    Snapshot, WriteBatch, WriteOptions,
+};
+
+use self::options::StoreOptions;
+use self::scan::{Scan, ScanSource};
+use self::schema::{FORMAT_VERSION, Family, meta};
+use self::{open_files, options};
+use super::error::{OpenError, StoreError, is_environmental};
+
+/// With more level-0 tables than this, a log family is scanned by point lookups.
+pub(super) const MAX_ITERATED_TABLES: usize = 64;
+/// See [`Database::scattered_read`].
+const KEEP_ONE_IN: u32 = 16;
+/// 2^32 over the golden ratio: unlike a count, its multiples never fall in step with the reads of each block.
+const GOLDEN_STEP: u32 = 0x9e37_79b9;
+
+/// How sure a write must be when it returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Durability {
+    /// On the disk.
+    Synced,
+    /// In the write-ahead log: survives the process.
+    Logged,
+    /// In memory only, until the next flush of all families.
+    Derived,
+}
+
+/// An open database.
+pub(super) struct Database {
+    db: DB,
+    dir: PathBuf,
+    writable: bool,
+    /// Decides which of execution's reads stay in the cache.
+    lot: AtomicU32,
+}
+
+/// How to open.
+pub(super) enum Mode<'p> {
+    /// To read and write; made where there is none.
+    Create,
+    /// To read and write.
+    Write,
+    /// To read. The text log goes to the directory that is given.
+    Read(&'p Path),
+    /// To read what is in the tables of the log, beside whoever writes.
+    Tables {
+        /// Where the text log goes.
+        scratch: &'p Path,
+        /// Past the cache of the system.
+        direct: bool,
+    },
+}
+
+impl Database {
+    /// Opens the database in `dir` with all families.
+    pub(super) fn open(dir: &Path, settings: &StoreOptions, mode: &Mode<'_>) -> Result<Self, OpenError> {
+        let create = matches!(mode, Mode::Create);
+        if !create && !has_store(dir)? {
+            return Err(OpenError::NoStore { dir: dir.to_owned() });
+        }
+        let families = options::families(settings);
+        let opened = match mode {
+            Mode::Create | Mode::Write => {
+                let mut database = options::database(settings, None);
+                database.create_if_missing(create);
+                database.create_missing_column_families(create);
+                DB::open_cf_descriptors(&database, dir, families)
+            }
+            Mode::Read(scratch) => {
+                let database = options::database(settings, Some(scratch));
+                DB::open_cf_descriptors_read_only(&database, dir, families, false)
+            }
+            Mode::Tables { scratch, direct } => {
+                let mut database = options::database(settings, Some(scratch));
+                // There is no log of writes there: it would be brought into memory once more. Opened to read only,
+                // RocksDB (11.8) misses what it has noted of that log, and dies where it is told not to look.
+                database.set_wal_dir(scratch);
+                database.set_use_direct_reads(*direct);
+                let names = [Family::Headers.name(), Family::Bodies.name()];
+                let of_log = families.into_iter().filter(|family| names.contains(&family.name()));
+                DB::open_cf_descriptors_as_secondary(&database, dir, scratch, of_log)
+            }
+        };
+        let db = opened.map_err(|error| explain(dir, mode, &error))?;
+        Ok(Self {
+            db,
+            dir: dir.to_owned(),
+            writable: matches!(mode, Mode::Create | Mode::Write),
+            lot: AtomicU32::new(0),
+        })
+    }
+
+    /// The directory that it is in.
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Whether it was opened to write.
+    pub(super) fn is_writable(&self) -> bool {
+        self.writable
+    }
+
+    /// The version of the format, where there is one.
+    pub(super) fn format(&self) -> Result<Option<u32>, StoreError> {
+        let bytes = self.get(Family::Meta, meta::FORMAT)?;
+        Ok(bytes.map(|bytes| read_format(&bytes)))
+    }
+
+    /// The handle of a family, for batches.
+    pub(super) fn family(&self, family: Family) -> Result<&ColumnFamily, StoreError> {
+        self.db
+            .cf_handle(family.name())
+            .ok_or_else(|| StoreError::Database(format!("the column family {} is missing", family.name())))
+    }
+
+    /// A number that RocksDB keeps of itself; 0 where it does not know of it.
+    pub(super) fn number(&self, family: Family, property: &str) -> Result<u64, StoreError> {
+        let number = self.db.property_int_value_cf(self.family(family)?, property);
+        Ok(number?.unwrap_or(0))
+    }
+
+    /// The same of the database as a whole.
+    pub(super) fn number_of_all(&self, property: &str) -> Result<u64, StoreError> {
+        Ok(self.db.property_int_value(property)?.unwrap_or(0))
+    }
+
+    /// Switches an option of a family, until the database is closed.
+    pub(super) fn switch(&self, family: Family, option: &str, on: bool) -> Result<(), StoreError> {
+        Ok(self
+            .db
+            .set_options_cf(self.family(family)?, &[(option, &on.to_string())])?)
+    }
+
+    /// The value of a key.
+    pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        self.db
+            .get_cf(self.family(family)?, key)
+            .map_err(|error| failed(family, error))
+    }
+
+    /// Whether a key has a value.
+    pub(super) fn contains(&self, family: Family, key: &[u8]) -> Result<bool, StoreError> {
+        let found = self.db.get_pinned_cf(self.family(family)?, key);
+        Ok(found.map_err(|error| failed(family, error))?.is_some())
+    }
+
+    /// What `read` makes of the value of each key, in the order of `keys`.
+    pub(super) fn get_many<K: AsRef<[u8]>, T>(
+        &self,
+        family: Family,
+        keys: &[K],
+        mut read: impl FnMut(&K, Option<&[u8]>) -> Result<T, StoreError>,
+    ) -> Result<Vec<T>, StoreError> {
+        let handle = self.family(family)?;
+        let found = self
+            .db
+            .batched_multi_get_cf_opt(handle, keys, false, &self.scattered_read(family));
+        let answers = keys.iter().zip(found);
+        answers
+            .map(|(key, value)| read(key, value.map_err(|error| failed(family, error))?.as_deref()))
+            .collect()
+    }
+
+    /// A family as it is now, to be scanned.
+    pub(super) fn scan_source(&self, family: Family) -> Result<ScanSource<'_>, StoreError> {
+        Ok(ScanSource {
+            db: &self.db,
+            family,
+            handle: self.family(family)?,
+            snapshot: None,
+        })
+    }
+
+    /// A forward cursor over any family, as of `snapshot` if one is given.
+    pub(super) fn scan<'d>(
+        &'d self,
+        family: Family,
+        snapshot: Option<&'d Snapshot<'d>>,
+        how: ReadOptions,
+    ) -> Result<Scan<'d>, StoreError> {
+        let source = ScanSource {
+            snapshot,
+            ..self.scan_source(family)?
+        };
+        Ok(source.scan(MAX_ITERATED_TABLES, how))
+    }
+
+    /// An iterator over a family as it is now. Use [`Self::scan`] for the log families.
+    pub(super) fn iterate(&self, family: Family) -> Result<DBRawIterator<'_>, StoreError> {
+        Ok(self.db.raw_iterator_cf_opt(self.family(family)?, bulk_read()))
+    }
+
+    /// An iterator over a family as it is now, for single records that are asked for by their order.
+    pub(super) fn order(&self, family: Family) -> Result<DBRawIterator<'_>, StoreError> {
+        Ok(self
+            .db
+            .raw_iterator_cf_opt(self.family(family)?, self.scattered_read(family)))
+    }
+
+    /// Of what execution reads of the state, most is overwritten at once, and making room for it in the cache costs
+    /// more than reading it. So only one read in [`KEEP_ONE_IN`] leaves its blocks there: indexes and keys in
+    /// demand soon have their turn (bimodal insertion: Qureshi et al., ISCA 2007).
+    fn scattered_read(&self, family: Family) -> ReadOptions {
+        let mut how = ReadOptions::default();
+        if matches!(family, Family::State | Family::Places) {
+            how.fill_cache(self.lot.fetch_add(GOLDEN_STEP, Ordering::Relaxed) < u32::MAX / KEEP_ONE_IN);
+        }
+        how
+    }
+
+    /// The tables of a family.
+    pub(super) fn tables(&self, family: Family) -> Result<Vec<LiveFile>, StoreError> {
+        let mut tables = self.db.live_files()?;
+        tables.retain(|table| table.column_family_name == family.name());
+        Ok(tables)
+    }
+
+    /// Reads what a compaction of an inclusive key range would read, including overwritten and deleted records, for as
+    /// long as `go_on` says so. Fails if that would open too many files.
+    pub(super) fn check_tables(
+        &self,
+        family: Family,
+        range: (&[u8], &[u8]),
+        go_on: impl Fn() -> bool,
+    ) -> Result<(), StoreError> {
+        let mut how = bulk_read();
+        #[expect(deprecated, reason = "the only way to read the records that a range deletion covers")]
+        how.set_ignore_range_deletions(true);
+        let records = self.scan_source(family)?.scan(open_files::budget(), how);
+        if records.uses_lookups() {
+            return Err(StoreError::System {
+                what: "checking tables before a compaction",
+                error: format!("{} has too many tables for the limit on open files", family.name()),
+            });
+        }
+        read_range(records, range, go_on).map_err(|error| failed(family, error))
+    }
+
+    /// [`Self::check_tables`] for the range of one table that overlaps no other. Point lookups are enough for it, and
+    /// they take over if an iterator would open too many tables, or fails, possibly on a different table.
+    pub(super) fn check_table(
+        &self,
+        family: Family,
+        range: (&[u8], &[u8]),
+        go_on: impl Fn() -> bool,
+    ) -> Result<(), StoreError> {
+        let source = self.scan_source(family)?;
+        if !source.needs_lookups(MAX_ITERATED_TABLES) && self.check_tables(family, range, &go_on).is_ok() {
+            return Ok(());
+        }
+        if !options::is_log(family) {
+            return self.check_tables(family, range, go_on);
+        }
+        read_range(Scan::Lookups(source, Ok(None)), range, go_on).map_err(|error| failed(family, error))
+    }
+
+    /// Merges the tables from `first` to `end`, so that what was deleted gives its room back.
+    pub(super) fn compact(&self, family: Family, first: &[u8], end: &[u8]) -> Result<(), StoreError> {
+        self.db.compact_range_cf(self.family(family)?, Some(first), Some(end));
+        Ok(())
+    }
+
+    /// Like [`Self::compact`], but also merges the tables that are in the last level already.
+    pub(super) fn rewrite(&self, family: Family, first: &[u8], last: &[u8]) -> Result<(), StoreError> {
+        let mut how = CompactOptions::default();
+        how.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+        self.db
+            .compact_range_cf_opt(self.family(family)?, Some(first), Some(last), &how);
+        Ok(())
+    }
+
+    /// Gives up merges that are under way, and begins no more. RocksDB brings what is in memory into tables before.
+    pub(super) fn end_merges(&self) {
+        self.db.cancel_all_background_work(true);
+    }
+
+    /// All families as they are now.
+    pub(super) fn snapshot(&self) -> Snapshot<'_> {
+        self.db.snapshot()
+    }
+
+    /// Writes a batch.
+    pub(super) fn write(&self, batch: WriteBatch, durability: Durability) -> Result<(), StoreError> {
+        if !self.writable {
+            return Err(StoreError::ReadOnly);
+        }
+        let mut how = WriteOptions::default();
+        how.set_sync(durability == Durability::Synced);
+        how.disable_wal(durability == Durability::Derived);
+        Ok(self.db.write_opt(batch, &how)?)
+    }
+
+    /// Brings everything that is in memory into tables: what a clean stop does, so that the next start replays nothing.
+    pub(super) fn flush(&self) -> Result<(), StoreError> {
+        let families: Result<Vec<&ColumnFamily>, StoreError> =
+            Family::ALL.into_iter().map(|family| self.family(family)).collect();
+        Ok(self.db.flush_cfs_opt(&families?, &rocksdb::FlushOptions::default())?)
+    }
+
+    /// Makes a copy in `dir`, which must not exist: tables are linked where both are on one file system.
+    ///
+    /// Every memtable is flushed first. That is what brings derived records into the copy, for no log has them; and as
+    /// `atomic_flush` is on, all of them are of one height. Of the log the copy may have more.
+    pub(super) fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
+        Ok(Checkpoint::new(&self.db)?.create_checkpoint(dir)?)
+    }
+}
+
+/// An error of reading, with the family that it is about: what is to be done depends on it.
+pub(super) fn failed(family: Family, error: rocksdb::Error) -> StoreError {
+    let is_io = error.kind() == ErrorKind::IOError || is_environmental(error.as_ref());
+    let text = format!("reading {}: {}", family.name(), error.into_string());
+    if is_io {
+        StoreError::Disk(text)
+    } else {
+        StoreError::Database(text)
+    }
+}
+
+/// Whether `dir` holds a database. An error means that the system does not let us find out.
+fn has_store(dir: &Path) -> Result<bool, StoreError> {
+    let current = dir.join("CURRENT");
+    match current.metadata() {
+        Ok(found) => Ok(found.is_file()),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
+        Err(error) => Err(StoreError::System {
+            what: "looking for the store",
+            error: format!("{}: {error}", current.display()),
+        }),
+    }
+}
+
+fn read_range(
+    mut records: Scan<'_>,
+    (first, last): (&[u8], &[u8]),
+    go_on: impl Fn() -> bool,
+) -> Result<(), rocksdb::Error> {
+    records.seek(first);
+    while records.key().is_some_and(|key| key < last) && go_on() {
+        records.next();
+    }
+    records.status()
+}
+
+/// A long iteration leaves the cache to others and is checked.
+pub(super) fn bulk_read() -> ReadOptions {
+    let mut how = ReadOptions::default();
+    how.fill_cache(false);
+    how.set_verify_checksums(true);
+    how
+}
+
+fn read_format(bytes: &[u8]) -> u32 {
+    bytes.try_into().map_or(u32::MAX, u32::from_be_bytes)
+}
+
+/// Why RocksDB did not open: in use, another format (which may have other families), or what it says.
+fn explain(dir: &Path, mode: &Mode<'_>, error: &rocksdb::Error) -> OpenError {
+    let text = error.as_ref();
+    let is_locked = text.contains("While lock file") && !text.contains("No locks available");
+    if is_locked || text.contains("lock hold by current process") {
+        return OpenError::InUse { dir: dir.to_owned() };
+    }
+    if is_environmental(text) {
+        return OpenError::Store(StoreError::Database(text.to_owned()));
+    }
+    let scratch = match mode {
+        Mode::Read(scratch) | Mode::Tables { scratch, .. } => Some(*scratch),
+        Mode::Create | Mode::Write => None,
+    };
+    let names = [Family::Meta.name()];
+    let settings = options::database(&StoreOptions::default(), scratch);
+    let found = DB::open_cf_for_read_only(&settings, dir, names, false)
+        .ok()
+        .and_then(|db| {
+            let handle = db.cf_handle(Family::Meta.name())?;
+            db.get_cf(handle, meta::FORMAT).ok().flatten()
+        })
+        .map(|bytes| read_format(&bytes));
+    match found {
+        Some(found) if found != FORMAT_VERSION => OpenError::Format {
+            dir: dir.to_owned(),
+            found,
+            known: FORMAT_VERSION,
+        },
+        _ if error.kind() == ErrorKind::Corruption => OpenError::Damaged {
+            dir: dir.to_owned(),
+            text: text.to_owned(),
+        },
+        _ => OpenError::Store(StoreError::Database(text.to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Merges three tables of one family; answers with how many there are then.
+    fn tables_after_a_merge(before: impl FnOnce(&Database)) -> u64 {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(dir.path(), &StoreOptions::default(), &Mode::Create).unwrap();
+        for value in [b"1", b"2", b"3"] {
+            let mut batch = WriteBatch::default();
+            batch.put_cf(database.family(Family::State).unwrap(), b"key", value);
+            database.write(batch, Durability::Derived).unwrap();
+            database.flush().unwrap();
+        }
+        before(&database);
+        database.compact(Family::State, b"a", b"z").unwrap();
+        let level = |level| database.number(Family::State, &format!("rocksdb.num-files-at-level{level}"));
+        (0..7).map(|number| level(number).unwrap()).sum()
+    }
+
+    #[test]
+    fn a_look_into_a_table_whose_filter_and_index_outgrow_the_cache_reads_little() {
+        for family in [Family::State, Family::Transactions] {
+            let dir = tempfile::tempdir().unwrap();
+            let settings = StoreOptions {
+                block_cache: 16 * 1024,
+                ..StoreOptions::default()
+            };
+            let database = Database::open(dir.path(), &settings, &Mode::Create).unwrap();
+            let mut batch = WriteBatch::default();
+            for key in (0..400_000_u64).step_by(2) {
+                batch.put_cf(database.family(family).unwrap(), key.to_be_bytes(), [7; 100]);
+            }
+            database.write(batch, Durability::Derived).unwrap();
+            database.compact(family, &[0], &[1]).unwrap();
+
+            rocksdb::perf::set_perf_stats(rocksdb::PerfStatsLevel::EnableCount);
+            let mut counters = rocksdb::PerfContext::default();
+            for key in (0..400_000_u64).step_by(40_001) {
+                counters.reset();
+                assert_eq!(database.contains(family, &key.to_be_bytes()).unwrap(), key % 2 == 0);
+                let read = counters.metric(rocksdb::PerfMetric::BlockReadByte);
+                // A filter that is in memory answers for a missing key.
+                let least = u64::from(key % 2 == 0 || family != Family::State);
+                assert!((least..20_000).contains(&read), "{read} bytes for key {key}");
+            }
+        }
+    }
+
+    #[test]
+    fn what_is_read_once_seldom_stays_in_the_cache_and_what_is_in_demand_does() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(dir.path(), &StoreOptions::default(), &Mode::Create).unwrap();
+        let mut batch = WriteBatch::default();
+        for key in 0..10_000_u32 {
+            batch.put_cf(database.family(Family::State).unwrap(), key.to_be_bytes(), [7; 100]);
+        }
+        database.write(batch, Durability::Derived).unwrap();
+        database.flush().unwrap();
+
+        rocksdb::perf::set_perf_stats(rocksdb::PerfStatsLevel::EnableCount);
+        let mut counters = rocksdb::PerfContext::default();
+        let mut misses_of_a_hundred = || {
+            counters.reset();
+            for key in (0..10_000_u32).step_by(100) {
+                database
+                    .get_many(Family::State, &[key.to_be_bytes()], |_, _| Ok(()))
+                    .unwrap();
+            }
+            counters.metric(rocksdb::PerfMetric::BlockReadCount)
+        };
+        let misses: [u64; 100] = std::array::from_fn(|_| misses_of_a_hundred());
+        assert!(matches!(misses, [(100..), (90..), .., 0]), "{misses:?}");
+    }
+
+    #[test]
+    fn after_their_end_no_merge_begins() {
+        assert_eq!(tables_after_a_merge(|_| ()), 1);
+        assert_eq!(tables_after_a_merge(Database::end_merges), 3);
+    }
+}

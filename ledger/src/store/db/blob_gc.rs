@@ -1,0 +1,124 @@
+//! Keeps when the room of overwritten values is taken back.
+//!
+//! Values of the state lie in files of their own. To free a file, a merge copies what is still in use out of it, and
+//! RocksDB chooses such files by age alone: in a state that only grows it would copy much and free nothing. So it may
+//! do that only while there is garbage. One merge finds it and later ones free it, so the shares below are no caps.
+//! Invariant: nothing here changes what is stored.
+
+use std::sync::PoisonError;
+
+use super::Database;
+use super::schema::Family;
+use crate::store::Store;
+use crate::store::error::StoreError;
+
+/// Blocks from one look to the next. Garbage shows only after a merge, which is far rarer.
+const LOOK_EVERY: u32 = 64;
+/// It begins where more than one of so many bytes is garbage,
+const BEGIN_AT: u64 = 5;
+/// and goes on down to one of so many: each change writes RocksDB's file of options.
+const END_AT: u64 = 10;
+
+/// What the database does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Reclaiming {
+    #[default]
+    Off,
+    On,
+    /// A change has failed, before or after it took effect.
+    Unknown,
+}
+
+/// Watches the garbage among the values of the state.
+#[derive(Debug, Default)]
+pub(crate) struct Reclaimer {
+    reclaiming: Reclaiming,
+    blocks_until_look: u32,
+}
+
+impl Store {
+    /// To be called for each executed block.
+    pub(crate) fn watch_garbage(&self) {
+        let mut reclaimer = self.0.reclaimer.lock().unwrap_or_else(PoisonError::into_inner);
+        // Only room is at stake, and the next look tries again. A disk that fails shows in the next write.
+        let _looked = reclaimer.tick(&self.0.database);
+    }
+}
+
+impl Reclaimer {
+    fn tick(&mut self, database: &Database) -> Result<(), StoreError> {
+        self.blocks_until_look = self.blocks_until_look.saturating_sub(1);
+        if self.blocks_until_look > 0 {
+            return Ok(());
+        }
+        self.blocks_until_look = LOOK_EVERY;
+        let all = database.number(Family::State, "rocksdb.live-blob-file-size")?;
+        let garbage = database.number(Family::State, "rocksdb.live-blob-file-garbage-size")?;
+        let one_of = match self.reclaiming {
+            Reclaiming::On => END_AT,
+            Reclaiming::Off | Reclaiming::Unknown => BEGIN_AT,
+        };
+        let worth = garbage.saturating_mul(one_of) > all;
+        let wanted = if worth { Reclaiming::On } else { Reclaiming::Off };
+        if wanted != self.reclaiming {
+            self.reclaiming = Reclaiming::Unknown;
+            database.switch(Family::State, "enable_blob_garbage_collection", worth)?;
+            self.reclaiming = wanted;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use rocksdb::WriteBatch;
+
+    use super::*;
+    use crate::store::StoreOptions;
+    use crate::store::db::{Durability, Mode};
+
+    /// Writes values into a file of their own, merges all tables, and looks.
+    fn write(database: &Database, reclaimer: &mut Reclaimer, keys: Range<u32>) {
+        let mut batch = WriteBatch::default();
+        for key in keys {
+            // Little end first, so that the tables overlap.
+            batch.put_cf(database.family(Family::State).unwrap(), key.to_le_bytes(), [7; 1_000]);
+        }
+        database.write(batch, Durability::Derived).unwrap();
+        database.compact(Family::State, &[], &[u8::MAX; 5]).unwrap();
+        (0..LOOK_EVERY).for_each(|_| reclaimer.tick(database).unwrap());
+    }
+
+    fn files_of_values(database: &Database) -> Vec<std::path::PathBuf> {
+        let files = std::fs::read_dir(database.dir())
+            .unwrap()
+            .map(|file| file.unwrap().path());
+        files
+            .filter(|file| file.extension().is_some_and(|kind| kind == "blob"))
+            .collect()
+    }
+
+    #[test]
+    fn values_are_copied_only_while_that_frees_room() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(dir.path(), &StoreOptions::default(), &Mode::Create).unwrap();
+        let mut reclaimer = Reclaimer::default();
+        let mut write = |keys| write(&database, &mut reclaimer, keys);
+        write(0..1_000);
+        let first = files_of_values(&database).remove(0);
+        (10..18).for_each(|hundred| write(hundred * 100..hundred * 100 + 100));
+        assert!(first.exists(), "nothing was overwritten");
+
+        write(1..1_000);
+        assert!(first.exists(), "one of its values is still in use");
+        write(2_000..2_001);
+        assert!(!first.exists(), "that one was moved");
+        assert_eq!(database.get(Family::State, &[0; 4]).unwrap(), Some(vec![7; 1_000]));
+
+        let rest = files_of_values(&database);
+        write(2_001..2_002);
+        assert!(rest.iter().all(|file| file.exists()), "no garbage is left");
+    }
+}

@@ -1,0 +1,140 @@
+//! Keeps what shows that a block stands below a certified header: the Merkle tree under `chain_root`, and the search
+//! for certificates.
+//!
+//! Invariants: only executed blocks are in the tree, so nothing of it is ever taken back; it is memory alone, 32 bytes
+//! for each 1,024 blocks, read from the headers when it is first asked for. Leaves what a path proves to `receipt`.
+
+use std::sync::PoisonError;
+
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::Height;
+use quipu_crypto::merkle::{self, Frontier};
+use rocksdb::DBRawIterator;
+
+use super;
+use crate::rules;
+use crate::store::db::schema::{Family, decode_header_record, decode_height_key, height_key};
+use crate::store::db::{bulk_read, failed};
+use crate::store::error::{BlockDamage, StoreError};
+use crate::store::{Store, decoded};
+
+/// Blocks in a piece of the tree. A power of two: the roots of whole pieces are nodes of the tree, and the tree above
+/// them has the shape of one whose leaves they are.
+const PIECE: u64 = 1024;
+
+/// The roots of the whole pieces, from block 0 on.
+#[derive(Default)]
+pub(crate) struct Pieces(Vec<Hash>);
+
+impl Store {
+    /// The path from the block at `height` to the `chain_root` of the one at `below`, which is executed. Empty where it
+    /// is not below that one.
+    ///
+    /// # Errors
+    /// Where a header is damaged.
+    pub(crate) fn chain_path(&self, height: Height, below: Height) -> Result<Vec<Hash>, StoreError> {
+        self.branch_path(height, below, &[])
+    }
+
+    /// The path from the block at `height` to the `chain_root` of a header in another chain, which parts from this one
+    /// at `fork` and has the blocks `others` from there on.
+    ///
+    /// # Errors
+    /// Where a header is damaged.
+    pub(crate) fn branch_path(&self, height: Height, fork: Height, others: &[Hash]) -> Result<Vec<Hash>, StoreError> {
+        let executed = fork.min(self.position().executed);
+        let (mut pieces, mut rest) = self.pieces(executed)?;
+        rest.extend(self.chain_leaves(executed.get(), fork.since(executed))?);
+        rest.extend(others.iter().map(rules::chain_leaf));
+        let (piece, within) = (height.get().div_euclid(PIECE), height.get().rem_euclid(PIECE));
+        let length = usize::try_from(PIECE).unwrap_or(usize::MAX);
+        let leaves = match usize::try_from(piece).unwrap_or(usize::MAX).checked_sub(pieces.len()) {
+            None => self.chain_leaves(piece.saturating_mul(PIECE), PIECE)?,
+            Some(later) => rest.chunks(length).nth(later).unwrap_or_default().to_vec(),
+        };
+        pieces.extend(rest.chunks(length).map(merkle::root));
+        let parts = [(leaves, within), (pieces, piece)].map(|(leaves, index)| merkle::prove_inclusion(&leaves, index));
+        Ok(parts.into_iter().flatten().flat_map(|proof| proof.path).collect())
+    }
+
+    /// The frontier over the blocks below `height`, which is executed.
+    ///
+    /// # Errors
+    /// Where a header is damaged.
+    pub(crate) fn frontier_below(&self, height: Height) -> Result<Frontier, StoreError> {
+        let (pieces, rest) = self.pieces(height)?;
+        let peaks = [pieces, rest].into_iter().flat_map(|leaves| {
+            let mut frontier = Frontier::new();
+            leaves.into_iter().for_each(|leaf| frontier.push(leaf));
+            frontier.peaks().to_vec()
+        });
+        Ok(Frontier::from_peaks(height.get(), peaks.collect()).unwrap_or_default())
+    }
+
+    /// The first height from `first` on that has a certificate.
+    ///
+    /// # Errors
+    /// Where the database fails.
+    pub(crate) fn certified_from(&self, first: Height) -> Result<Option<Height>, StoreError> {
+        let mut records = self.0.database.iterate(Family::Certificates)?;
+        records.seek(height_key(first));
+        certified_at(&records)
+    }
+
+    /// The last height up to `last` that has a certificate.
+    ///
+    /// # Errors
+    /// Where the database fails.
+    pub(crate) fn certified_to(&self, last: Height) -> Result<Option<Height>, StoreError> {
+        let mut records = self.0.database.iterate(Family::Certificates)?;
+        records.seek_for_prev(height_key(last));
+        certified_at(&records)
+    }
+
+    /// The blocks below `height`: the roots of whole pieces, and the leaves that are left.
+    fn pieces(&self, height: Height) -> Result<(Vec<Hash>, Vec<Hash>), StoreError> {
+        debug_assert!(height <= self.position().executed, "what is executed stays");
+        let whole = height.get().div_euclid(PIECE);
+        let mut known = self.0.pieces.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = u64::try_from(known.0.len()).unwrap_or(u64::MAX);
+        while next < whole {
+            let leaves = self.chain_leaves(next.saturating_mul(PIECE), PIECE)?;
+            known.0.push(merkle::root(&leaves));
+            next = next.saturating_add(1);
+        }
+        let pieces = known.0.iter().take(usize::try_from(whole).unwrap_or(usize::MAX));
+        let pieces = pieces.copied().collect();
+        drop(known);
+        let rest = self.chain_leaves(whole.saturating_mul(PIECE), height.get().rem_euclid(PIECE))?;
+        Ok((pieces, rest))
+    }
+
+    /// The leaves of `count` blocks from `first` on.
+    fn chain_leaves(&self, first: u64, count: u64) -> Result<Vec<Hash>, StoreError> {
+        let mut records = self.0.database.scan(Family::Headers, None, bulk_read())?;
+        records.seek(height_key(Height(first)));
+        let mut leaves = Vec::new();
+        for number in (first..).zip(0..count).map(|(number, _)| Height(number)) {
+            let record = records.item().filter(|(key, _)| *key == height_key(number));
+            let Some((_, record)) = record else {
+                records.status().map_err(|error| failed(Family::Headers, error))?;
+                return Err(log::missing(number));
+            };
+            // The hash is not compared with the header beside it: whoever gets a path holds it against a root.
+            let record = decode_header_record(record).map_err(|error| StoreError::DamagedBlock {
+                height: number,
+                damage: BlockDamage::Record(error),
+            })?;
+            leaves.push(rules::chain_leaf(&record.hash));
+            records.next();
+        }
+        Ok(leaves)
+    }
+}
+
+fn certified_at(records: &DBRawIterator<'_>) -> Result<Option<Height>, StoreError> {
+    records.status().map_err(|error| failed(Family::Certificates, error))?;
+    let key = records.key();
+    key.map(|key| decoded(Family::Certificates, key, decode_height_key(key)))
+        .transpose()
+}

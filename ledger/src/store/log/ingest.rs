@@ -1,0 +1,249 @@
+//! Keeps the writes by which a store is filled from elsewhere: headers ahead of their bodies, what happened at heights
+//! that the node passed over, and a state that it did not compute.
+//!
+//! Invariants: all of it was judged in `crate::snapshot` before it comes here; a batch leaves the store whole, so that
+//! filling it can go on after any end of the process. Leaves what to write, and when the store may be used, to there.
+
+use std::collections::BTreeMap;
+
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::{BlockId, Height, TransactionId};
+use quipu_crypto::lthash::LatticeHash;
+use rocksdb::WriteBatch;
+
+use super::gap::Gap;
+use crate::block::{Block, Executed};
+use crate::certificate::Certificate;
+use crate::codec;
+use crate::execute::Remembered;
+use crate::journal::{Entry, Journal};
+use crate::operation::{Operation, Version};
+use crate::result::Outcome;
+use crate::snapshot::HeaderLink;
+use crate::state::{StateKey, StoredValue};
+use crate::store::db::schema::{Family, HeaderRecord, HistoryRecord, ResultsRecord, height_key, meta};
+use crate::store::db::{Durability, schema};
+use crate::store::error::{RecordDamage, StoreError};
+use crate::store::replay::write_only::Unread;
+use crate::store::state::batch::Derived;
+use crate::store::state::journal;
+use crate::store::{Store, damaged};
+use crate::transaction::SignedTransaction;
+
+/// A block that was executed elsewhere, and what came of it.
+pub(crate) struct PastRecord {
+    pub(crate) block: Block,
+    pub(crate) results: ResultsRecord,
+}
+
+impl Store {
+    /// Appends headers, and the certificate of the last one.
+    pub(crate) fn append_headers(
+        &self,
+        links: &[(Height, Hash, HeaderLink)],
+        certificate: &Certificate,
+        tip: BlockId,
+    ) -> Result<(), StoreError> {
+        let database = &self.0.database;
+        let mut batch = WriteBatch::default();
+        for (height, hash, link) in links {
+            let record = HeaderRecord {
+                hash: *hash,
+                signature: link.signature,
+                header: link.header.clone(),
+            };
+            let key = height_key(*height);
+            batch.put_cf(database.family(Family::Headers)?, key, codec::encode(&record));
+            if let Some(body) = &link.body {
+                batch.put_cf(database.family(Family::Bodies)?, key, body);
+            }
+        }
+        let certificates = database.family(Family::Certificates)?;
+        batch.put_cf(certificates, height_key(tip.height), codec::encode(certificate));
+        self.write_arrived(batch, Durability::Logged)?;
+        self.position().tip = tip;
+        Ok(())
+    }
+
+    /// Whether the body at `height` is here.
+    pub(crate) fn has_body(&self, height: Height) -> Result<bool, StoreError> {
+        self.0.database.contains(Family::Bodies, &height_key(height))
+    }
+
+    /// Puts bodies below their headers.
+    pub(crate) fn put_bodies(&self, blocks: &[Block]) -> Result<(), StoreError> {
+        let family = self.0.database.family(Family::Bodies)?;
+        let mut batch = WriteBatch::default();
+        for block in blocks {
+            batch.put_cf(family, height_key(block.header().height), block.body_bytes());
+        }
+        self.write_arrived(batch, Durability::Logged)
+    }
+
+    /// Says which heights are missing.
+    pub(crate) fn set_gap(&self, gap: Option<Gap>) -> Result<(), StoreError> {
+        let mut batch = WriteBatch::default();
+        self.put_gap(&mut batch, gap)?;
+        self.write_arrived(batch, Durability::Logged)?;
+        self.missing().gap = gap;
+        Ok(())
+    }
+
+    /// Writes what happened at the upper end of the gap, in order of height, and what is left of the gap.
+    pub(crate) fn put_past(&self, past: &[PastRecord], rest: Option<Gap>) -> Result<(), StoreError> {
+        let database = &self.0.database;
+        let mut batch = WriteBatch::default();
+        let pruned = self.pruned();
+        let mut ids: BTreeMap<TransactionId, Version> = BTreeMap::new();
+        for PastRecord { block, results } in past {
+            let height = block.header().height;
+            let key = height_key(height);
+            if height >= pruned {
+                batch.put_cf(database.family(Family::Bodies)?, key, block.body_bytes());
+            }
+            batch.put_cf(database.family(Family::Results)?, key, codec::encode(results));
+            for (transaction, position) in block.transactions().iter().zip(0..) {
+                ids.entry(transaction.id()).or_insert(Version { height, position });
+            }
+            let applied = block.transactions().iter().zip(0..).zip(&results.outcomes);
+            for ((transaction, position), _) in applied.filter(|(_, outcome)| **outcome == Outcome::Applied) {
+                for (key, written) in written(transaction) {
+                    let key = schema::history_key(&key, Version { height, position });
+                    batch.put_cf(database.family(Family::History)?, key, codec::encode(&written));
+                }
+            }
+        }
+        let deriving = self.deriving();
+        self.put_first(&mut batch, ids)?;
+        self.put_gap(&mut batch, rest)?;
+        self.write_arrived(batch, Durability::Logged)?;
+        drop(deriving);
+        self.missing().gap = rest;
+        Ok(())
+    }
+
+    /// The index keeps the first position of an id, in whichever order positions come.
+    fn put_first(&self, batch: &mut WriteBatch, ids: BTreeMap<TransactionId, Version>) -> Result<(), StoreError> {
+        let database = &self.0.database;
+        let family = database.family(Family::Transactions)?;
+        let keys: Vec<[u8; 32]> = ids.keys().map(|id| *id.0.as_bytes()).collect();
+        let known = database.get_many(Family::Transactions, &keys, |key, value| {
+            let known = value.map(schema::decode_position).transpose();
+            known.map_err(|error| damaged(Family::Transactions, key, RecordDamage::Decode(error)))
+        })?;
+        for ((id, version), known) in ids.into_iter().zip(known) {
+            if known.is_none_or(|known| known > version) {
+                batch.put_cf(family, id.0.as_bytes(), schema::encode_position(version));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes away the state with its journal, and the replay memory: others take their place.
+    pub(crate) fn clear_state(&self) -> Result<(), StoreError> {
+        self.position().remembers_after = None;
+        let mut batch = WriteBatch::default();
+        for family in [
+            Family::State,
+            Family::Recent,
+            Family::Journal,
+            Family::Places,
+            Family::Pieces,
+        ] {
+            batch.delete_range_cf(self.0.database.family(family)?, [].as_slice(), [u8::MAX; 41].as_slice());
+        }
+        self.write_arrived(batch, Durability::Derived)
+    }
+
+    /// Puts records of the state.
+    pub(crate) fn put_state(&self, records: &[(StateKey, StoredValue)]) -> Result<(), StoreError> {
+        let family = self.0.database.family(Family::State)?;
+        let mut batch = WriteBatch::default();
+        for (key, stored) in records {
+            batch.put_cf(family, key, schema::encode_state_value(stored.as_ref()));
+        }
+        self.write_arrived(batch, Durability::Derived)
+    }
+
+    /// Appends entries to a state journal that is made anew.
+    pub(crate) fn put_entries(&self, journal: &mut Journal, entries: &[Entry]) -> Result<(), StoreError> {
+        let mut derived = Derived::new(self, Unread::Stored, true);
+        journal::put(&mut derived, journal, entries)?;
+        self.write_arrived(derived.take_batch(), Durability::Derived)
+    }
+
+    /// Puts entries of the replay memory.
+    pub(crate) fn put_recent(&self, entries: &[Remembered]) -> Result<(), StoreError> {
+        let family = self.0.database.family(Family::Recent)?;
+        let mut batch = WriteBatch::default();
+        for entry in entries {
+            batch.put_cf(family, schema::recent_key(entry), []);
+        }
+        self.write_arrived(batch, Durability::Derived)
+    }
+
+    /// The state is that after `executed`: from here on blocks are executed as always.
+    pub(crate) fn begin_at(&self, executed: Executed, lattice: &LatticeHash) -> Result<(), StoreError> {
+        let database = &self.0.database;
+        let frontier = self.frontier_to(executed.height)?;
+        let known = self.view()?.results(executed.height)?;
+        let outcomes = known.map(|known| known.outcomes).unwrap_or_default();
+        let results = ResultsRecord { executed, outcomes };
+        let mut batch = WriteBatch::default();
+        let (family, key) = (database.family(Family::Results)?, height_key(executed.height));
+        batch.put_cf(family, key, codec::encode(&results));
+        let family = database.family(Family::Meta)?;
+        batch.put_cf(family, meta::EXECUTED, codec::encode(&executed));
+        batch.put_cf(family, meta::LATTICE, lattice.to_bytes());
+        batch.put_cf(family, meta::FRONTIER, codec::encode(&frontier));
+        self.write_derived(batch, executed.height)
+    }
+
+    /// Takes over what the node has promised, and has seen others promise, from the store that this one replaces.
+    pub(crate) fn take_promises(&self, of: &Self) -> Result<(), StoreError> {
+        let database = &self.0.database;
+        let family = database.family(Family::Meta)?;
+        let mut batch = WriteBatch::default();
+        let ours = |key: &[u8]| {
+            [meta::VOTE, meta::START, meta::RECOVER, meta::SIGNED].contains(&key) || key.starts_with(meta::PROMISE)
+        };
+        for record in self.records(Family::Meta)? {
+            let (key, _) = record?;
+            if ours(&key) {
+                batch.delete_cf(family, key);
+            }
+        }
+        for record in of.records(Family::Meta)? {
+            let (key, value) = record?;
+            if ours(&key) {
+                batch.put_cf(family, key, value);
+            }
+        }
+        batch.put_cf(family, meta::COMMIT, height_key(self.tip().height));
+        self.write_arrived(batch, Durability::Synced)
+    }
+
+    fn write_arrived(&self, batch: WriteBatch, durability: Durability) -> Result<(), StoreError> {
+        self.check_writable()?;
+        let written = self.0.database.write(batch, durability);
+        written.map_err(|error| self.poison(error))
+    }
+}
+
+/// The keys that an applied transaction writes, each with the last operation on it.
+fn written(transaction: &SignedTransaction) -> BTreeMap<StateKey, HistoryRecord> {
+    let mut written = BTreeMap::new();
+    for (operation, index) in transaction.body().operations.iter().zip(0_u32..) {
+        let (namespace, key, deleted) = match operation {
+            Operation::Put { namespace, key, .. } => (namespace, key, false),
+            Operation::Delete { namespace, key } => (namespace, key, true),
+            Operation::Require { .. } => continue,
+        };
+        let record = HistoryRecord {
+            deleted,
+            operation: index,
+        };
+        written.insert(StateKey::new(namespace, key), record);
+    }
+    written
+}

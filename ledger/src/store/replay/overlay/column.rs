@@ -1,0 +1,86 @@
+//! Keeps the records of one family in memory: in order, or where they are found fastest.
+//!
+//! Invariant: whoever goes through them all gets them in order of keys, however they lie.
+
+use std::borrow::Borrow;
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Bound;
+
+use super::Value;
+use super::key::Key;
+use crate::store::db::schema::Family;
+
+/// Records, and keys whose record was taken away.
+#[derive(Debug)]
+pub(super) enum Waiting {
+    Ordered(BTreeMap<Key, Value>),
+    /// Where nobody asks for neighbours, and most that is asked for is not there.
+    Scattered(HashMap<Key, Value>),
+}
+
+impl Waiting {
+    pub(super) fn of(family: Family) -> Self {
+        match family {
+            Family::State => Self::Scattered(HashMap::new()),
+            _ => Self::Ordered(BTreeMap::new()),
+        }
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Value> {
+        match self {
+            Self::Ordered(records) => records.get(key),
+            Self::Scattered(records) => records.get(key),
+        }
+    }
+
+    /// Gives what was there.
+    pub(super) fn insert(&mut self, key: &[u8], value: Value) -> Option<Value> {
+        match self {
+            Self::Ordered(records) => records.insert(key.into(), value),
+            Self::Scattered(records) => records.insert(key.into(), value),
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Value> {
+        match self {
+            Self::Ordered(records) => records.remove(key),
+            Self::Scattered(records) => records.remove(key),
+        }
+    }
+
+    /// Takes out all from one key to before another.
+    pub(super) fn take(&mut self, from: &[u8], to: &[u8]) -> Vec<(Key, Value)> {
+        match self {
+            Self::Ordered(records) => {
+                let mut taken = records.split_off::<[u8]>(from);
+                let mut after = taken.split_off::<[u8]>(to);
+                records.append(&mut after);
+                taken.into_iter().collect()
+            }
+            Self::Scattered(records) => {
+                let is_in = |key: &Key, _: &mut Value| (from..to).contains(&key.borrow());
+                records.extract_if(is_in).collect()
+            }
+        }
+    }
+
+    /// The last record below a key; none where there is no order.
+    pub(super) fn below(&self, key: &[u8]) -> Option<(&[u8], &[u8])> {
+        let Self::Ordered(records) = self else { return None };
+        let mut below = records.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(key))).rev();
+        below.find_map(|(key, value)| Some((key.borrow(), value.as_deref()?)))
+    }
+
+    /// All, in order of keys.
+    pub(super) fn sorted(&self) -> Box<dyn Iterator<Item = (&[u8], &Value)> + '_> {
+        match self {
+            Self::Ordered(records) => Box::new(records.iter().map(|(key, value)| (key.borrow(), value))),
+            Self::Scattered(records) => {
+                let mut sorted: Vec<(&[u8], &Value)> =
+                    records.iter().map(|(key, value)| (key.borrow(), value)).collect();
+                sorted.sort_unstable_by_key(|(key, _)| *key);
+                Box::new(sorted.into_iter())
+            }
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! HEADER
+
+pub(crate) mod batch;
+pub(crate) mod exec_pool;
+pub(crate) mod executor;
+pub(crate) mod journal;
+pub(crate) mod pre_state;
+pub(crate) mod read_pool;
+pub(crate) mod tx_index;
+pub(crate) mod view;

@@ -1,0 +1,330 @@
+//! Keeps the one writer of what is derived: executes committed blocks and writes what follows from them.
+//!
+//! Invariants: state, results, history, indexes and replay memory of a height are written in one batch with that
+//! height, without the WAL: a crash takes them back together, to an earlier height, and the log replays the rest.
+//! Executed <= tip. Leaves the rules to `crate::execute`, and knowing what is committed to the caller.
+
+use std::sync::Arc;
+
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::{BlockId, Height, TimeMs};
+use quipu_crypto::lthash::{LATTICE_LENGTH, LatticeHash};
+use quipu_crypto::merkle::Frontier;
+use rocksdb::WriteBatch;
+
+use super::batch::{Derived, Known};
+use super::exec_pool::Workers;
+use super::pre_state::Before;
+use super::{journal, tx_index};
+use crate::block::{Block, Executed, Kind};
+use crate::codec;
+use crate::execute::{self, Effects, Progress};
+use crate::journal::Journal;
+use crate::membership::Membership;
+use crate::operation::Version;
+use crate::result::TransactionResult;
+use crate::store::db::schema::{Family, HistoryRecord, ResultsRecord, height_key, meta};
+use crate::store::db::{Durability, schema};
+use crate::store::error::{BlockDamage, RecordDamage, StoreError};
+use crate::store::replay::write_only::{Counts, LEFT, Left, Unread};
+use crate::store::{Store, damaged, log, read_executed, read_meta, required};
+
+/// Executes blocks, one after the other. There is one for a store.
+pub struct Executor {
+    store: Store,
+    derived: Derived,
+    workers: Workers,
+    progress: Progress,
+    frontier: Frontier,
+    /// None in a network without state proofs.
+    journal: Option<Journal>,
+    /// The last executed block and its time.
+    last: BlockId,
+    time: TimeMs,
+    /// The one in force there.
+    membership: Arc<Membership>,
+}
+
+/// What came of a block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExecutedBlock {
+    /// The quadruple after it.
+    pub executed: Executed,
+    /// One for each of its transactions, in order.
+    pub results: Vec<TransactionResult>,
+}
+
+impl Executor {
+    /// Takes up execution where the store left it: at a lower height than before, where a crash came between.
+    ///
+    /// # Errors
+    /// Where there is an executor already, or what it needs is damaged.
+    pub fn open(store: &Store) -> Result<Self, StoreError> {
+        Self::open_with(store, Workers::none())
+    }
+
+    /// [`Self::open`], with threads that execute each block together. What comes of it is the same.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn open_with(store: &Store, workers: Workers) -> Result<Self, StoreError> {
+        Self::open_to(store, workers, Unread::Stored)
+    }
+
+    /// [`Self::open_with`], where `unread` tells what becomes of records that execution never reads again. A store that
+    /// has executed something goes on as it began.
+    pub(crate) fn open_to(store: &Store, workers: Workers, unread: Unread) -> Result<Self, StoreError> {
+        store.claim_executor()?;
+        Self::resume(store, workers, unread).inspect_err(|_| store.release_executor())
+    }
+
+    fn resume(store: &Store, workers: Workers, unread: Unread) -> Result<Self, StoreError> {
+        let database = &store.0.database;
+        let Some(executed) = read_executed(database)? else {
+            return Self::begin(store, workers, unread);
+        };
+        let left = Left::read(database)?;
+        let lattice = read_meta(database, meta::LATTICE, decode_lattice)?;
+        let lattice = required(lattice, Family::Meta, meta::LATTICE)?;
+        let frontier = read_meta(database, meta::FRONTIER, schema::decode_frontier)?;
+        let frontier = required(frontier, Family::Meta, meta::FRONTIER)?;
+        let beyond = |key: &[u8]| damaged(Family::Meta, key, RecordDamage::Dangling);
+        if executed.height > store.tip().height {
+            return Err(beyond(meta::EXECUTED));
+        }
+        if lattice.digest() != executed.state_digest {
+            return Err(beyond(meta::LATTICE));
+        }
+        if frontier.count() != executed.height.next().get() {
+            return Err(beyond(meta::FRONTIER));
+        }
+        let header = read(store, executed.height, Store::header)?;
+        let last = read(store, executed.height, Store::block_id)?;
+        let membership = membership_of(&read(store, header.membership, Store::block)?)?;
+        let journal = membership
+            .parameters
+            .state_proofs
+            .then(|| journal::open(database, left.as_ref()))
+            .transpose()?;
+        if executed.state_root != root_of(journal.as_ref(), executed.height) {
+            return Err(beyond(meta::EXECUTED));
+        }
+        Ok(Self {
+            store: store.clone(),
+            derived: Derived::new(store, left.map_or(Unread::Stored, Left::unread), true),
+            workers,
+            progress: Progress { executed, lattice },
+            frontier,
+            last,
+            time: header.time,
+            membership,
+            journal,
+        })
+    }
+
+    /// Executes block 0, which changes no state.
+    fn begin(store: &Store, workers: Workers, unread: Unread) -> Result<Self, StoreError> {
+        let block = read(store, Height::ZERO, Store::block)?;
+        let mut frontier = Frontier::new();
+        log::push(&mut frontier, &block.hash());
+        let membership = membership_of(&block)?;
+        let mut derived = Derived::new(store, unread, false);
+        let kept = membership.parameters.state_proofs;
+        let journal = kept.then(|| journal::begin(&mut derived)).transpose()?;
+        let mut executor = Self {
+            store: store.clone(),
+            derived,
+            workers,
+            progress: Progress::genesis(),
+            frontier,
+            last: block.id(),
+            time: block.header().time,
+            membership,
+            journal,
+        };
+        let (derived, journal) = (&mut executor.derived, executor.journal.as_ref());
+        put_progress(derived, &executor.progress, (&executor.frontier, journal), &[])?;
+        executor.derived.write(Height::ZERO)?;
+        Ok(executor)
+    }
+
+    /// The quadruple after the last executed block.
+    #[must_use]
+    pub const fn executed(&self) -> Executed {
+        self.progress.executed
+    }
+
+    /// The last executed block.
+    #[must_use]
+    pub const fn last(&self) -> BlockId {
+        self.last
+    }
+
+    /// The membership in force there: whoever may write, may write by it.
+    #[must_use]
+    pub const fn membership(&self) -> &Arc<Membership> {
+        &self.membership
+    }
+
+    /// What becomes of records that execution never reads again.
+    pub(crate) const fn unread(&self) -> &Unread {
+        &self.derived.unread
+    }
+
+    /// All records that execution reads again, and what was counted of the others, where they are not stored.
+    ///
+    /// # Errors
+    /// Where the database fails, which poisons the store.
+    pub(crate) fn known(&mut self) -> Result<(Known<'_>, Option<&Counts>), StoreError> {
+        self.derived.gather()?;
+        let counts = match &self.derived.unread {
+            Unread::Counted(counts) => Some(counts),
+            Unread::Stored | Unread::Dropped => None,
+        };
+        Ok((self.derived.known(), counts))
+    }
+
+    /// Brings everything into the store that waits to be written.
+    ///
+    /// # Errors
+    /// Where the database fails, which poisons the store.
+    pub(crate) fn settle(&mut self) -> Result<(), StoreError> {
+        self.derived.settle()
+    }
+
+    /// Executes the next block, which must be committed and in the log.
+    ///
+    /// # Errors
+    /// Where it is not the next one, or the database fails. An error of the write poisons the store.
+    pub fn execute(&mut self, block: &Block) -> Result<ExecutedBlock, StoreError> {
+        self.store.check_writable()?;
+        let (id, tip) = (block.id(), self.store.tip());
+        let follows = id.height == self.last.height.next() && block.header().previous == self.last.hash;
+        if !follows || id.height > tip.height {
+            let executed = self.last;
+            return Err(StoreError::NotExecutable { block: id, executed });
+        }
+        if block.header().kind == Kind::Membership {
+            self.membership = membership_of(block)?;
+        }
+        let before = Before::new(self.derived.known(), self.journal.is_some());
+        let effects = execute::execute_by(&self.workers, &before, block, &self.membership)?;
+        let places = before.into_places();
+        let mut frontier = self.frontier.clone();
+        log::push(&mut frontier, &id.hash);
+
+        let deriving = self.store.deriving();
+        put_effects(&mut self.derived, id.height, &effects)?;
+        self.store.position().remembers_after = Some(block.header().time);
+        tx_index::put(&mut self.derived, block, &effects, self.time)?;
+        if let Some(journal) = &mut self.journal {
+            journal::advance(&mut self.derived, journal, id.height, &effects.changes, places)?;
+        }
+        let root = root_of(self.journal.as_ref(), id.height);
+        let progress = self.progress.after(&effects, root);
+        let trees = (&frontier, self.journal.as_ref());
+        put_progress(&mut self.derived, &progress, trees, &effects.results)?;
+        self.derived.write(id.height)?;
+        drop(deriving);
+        self.store.watch_garbage();
+
+        self.progress = progress;
+        self.frontier = frontier;
+        self.last = id;
+        self.time = block.header().time;
+        Ok(ExecutedBlock {
+            executed: self.progress.executed,
+            results: effects.results,
+        })
+    }
+}
+
+/// The state after a block, and who wrote it.
+fn put_effects(derived: &mut Derived, height: Height, effects: &Effects<'_>) -> Result<(), StoreError> {
+    let changes = effects.changes.iter();
+    let values = changes.filter_map(|change| match change.after {
+        Some(stored) => Some((&change.key, Some(schema::encode_state_value(stored)))),
+        None => change.before.is_some().then_some((&change.key, None)),
+    });
+    derived.put(Family::State, values)?;
+    let written = effects.changes.iter().flat_map(|change| {
+        change.written.iter().map(move |written| {
+            let value = HistoryRecord {
+                deleted: written.deleted,
+                operation: written.operation,
+            };
+            let position = written.position;
+            let key = schema::history_key(&change.key, Version { height, position });
+            (key, codec::encode(&value))
+        })
+    });
+    derived.put_unread(Family::History, written)
+}
+
+/// How far execution is: what it takes to go on from there.
+fn put_progress(
+    derived: &mut Derived,
+    progress: &Progress,
+    (blocks, journal): (&Frontier, Option<&Journal>),
+    results: &[TransactionResult],
+) -> Result<(), StoreError> {
+    let executed = progress.executed;
+    let outcomes = results.iter().map(|result| result.outcome).collect();
+    let record = ResultsRecord { executed, outcomes };
+    derived.put(
+        Family::Results,
+        [(height_key(executed.height), Some(codec::encode(&record)))],
+    )?;
+    let left = derived.unread.left(journal.map(Journal::open));
+    let records = [
+        (meta::EXECUTED, codec::encode(&executed)),
+        (meta::LATTICE, progress.lattice.to_bytes().to_vec()),
+        (meta::FRONTIER, codec::encode(blocks)),
+    ];
+    let left = left.map(|left| (LEFT, codec::encode(&left)));
+    let records = records.into_iter().chain(left);
+    derived.put(Family::Meta, records.map(|(key, value)| (key, Some(value))))
+}
+
+impl Drop for Executor {
+    fn drop(&mut self) {
+        self.store.release_executor();
+    }
+}
+
+impl Store {
+    /// Writes what follows from a height.
+    pub(crate) fn write_derived(&self, batch: WriteBatch, executed: Height) -> Result<(), StoreError> {
+        self.check_writable()?;
+        let written = self.0.database.write(batch, Durability::Derived);
+        written.map_err(|error| self.poison(error))?;
+        self.position().executed = executed;
+        Ok(())
+    }
+}
+
+/// What the quadruple of a height names: block 0 says nothing of the state yet.
+fn root_of(journal: Option<&Journal>, height: Height) -> Hash {
+    let journal = journal.filter(|_| height > Height::ZERO);
+    journal.map_or(Hash::ZERO, Journal::root)
+}
+
+fn membership_of(block: &Block) -> Result<Arc<Membership>, StoreError> {
+    let (height, damage) = (block.header().height, BlockDamage::NoMembership);
+    let membership = block.membership().ok_or(StoreError::DamagedBlock { height, damage })?;
+    Ok(Arc::new(membership.clone()))
+}
+
+fn read<T>(
+    store: &Store,
+    height: Height,
+    read: impl FnOnce(&Store, Height) -> Result<Option<T>, StoreError>,
+) -> Result<T, StoreError> {
+    let damage = BlockDamage::NoHeader;
+    read(store, height)?.ok_or(StoreError::DamagedBlock { height, damage })
+}
+
+fn decode_lattice(bytes: &[u8]) -> Result<LatticeHash, codec::DecodeError> {
+    let bytes: &[u8; LATTICE_LENGTH] = bytes.try_into().map_err(|_| codec::DecodeError::Malformed)?;
+    Ok(LatticeHash::from_bytes(bytes))
+}

@@ -1,0 +1,81 @@
+//! Keeps how execution sees the store before a block: the values that it names, and the replay memory.
+//!
+//! In a large state each read waits for the disk. Where hashes are digested and the journal is kept, a key's
+//! current entry says all that execution asks, and a write needs that entry anyway: one read instead of three.
+//! Invariant: `state` and `places` tell the same of every key. Leaves where records lie to `derived`.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+
+use super::batch::Known;
+use crate::execute::{Remembered, StateView};
+use crate::journal::Place;
+use crate::state::{Digesting, Held, StateKey};
+use crate::store::db::schema;
+use crate::store::db::schema::Family;
+use crate::store::error::StoreError;
+use crate::store::{decoded, required};
+
+/// Current entries of the journal that were read for a block.
+pub(crate) type ReadPlaces = HashMap<StateKey, Place>;
+
+/// The store before one block.
+pub(crate) struct Before<'d> {
+    known: Known<'d>,
+    has_journal: bool,
+    places: Mutex<ReadPlaces>,
+}
+
+impl<'d> Before<'d> {
+    pub(crate) fn new(known: Known<'d>, has_journal: bool) -> Self {
+        Self {
+            known,
+            has_journal,
+            places: Mutex::default(),
+        }
+    }
+
+    /// What the journal need not read again.
+    pub(crate) fn into_places(self) -> ReadPlaces {
+        self.places.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn by_journal(&self, keys: &[StateKey]) -> Result<Vec<Option<Held>>, StoreError> {
+        self.known.get_many(Family::Places, keys, |key, found| {
+            let Some(found) = found else { return Ok(None) };
+            let place = decoded(Family::Places, key.as_bytes(), schema::decode_place(found))?;
+            let hash = required(place.link.value, Family::Places, key.as_bytes())?;
+            let (key, version, stand_in) = (key.clone(), place.link.version, hash.as_bytes().to_vec());
+            self.places
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .insert(key, place);
+            Ok(Some(Held { version, stand_in }))
+        })
+    }
+
+    fn by_state(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, StoreError> {
+        self.known.get_many(Family::State, keys, |key, found| {
+            let Some(found) = found else { return Ok(None) };
+            let stored = decoded(Family::State, key.as_bytes(), schema::decode_state_value(found))?;
+            Ok(Some(digesting.held(stored)))
+        })
+    }
+}
+
+impl StateView for Before<'_> {
+    type Error = StoreError;
+
+    fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, StoreError> {
+        match digesting {
+            Digesting::Hashes if self.has_journal => self.by_journal(keys),
+            Digesting::Hashes | Digesting::Values => self.by_state(keys, digesting),
+        }
+    }
+
+    fn seen(&self, ids: &[Remembered]) -> Result<Vec<bool>, StoreError> {
+        let keys: Vec<[u8; 40]> = ids.iter().map(schema::recent_key).collect();
+        self.known
+            .get_many(Family::Recent, &keys, |_, value| Ok(value.is_some()))
+    }
+}

@@ -1,0 +1,112 @@
+//! Keeps the threads that wait for the disk side by side, when a block names keys from all over a large state.
+//!
+//! RocksDB reads one record after the other, so a thread gets no more of them in a second than the disk's latency
+//! allows. Unlike `workers`, these threads are there to wait: their number has nothing to do with that of the cores.
+//!
+//! Invariant: the clock decides only who reads. Answers come in the order of the keys, and so does the first error.
+
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use rayon::prelude::*;
+use rayon::{ThreadPool, ThreadPoolBuilder};
+
+/// Reads that are under way at once.
+const THREADS: usize = 4;
+/// The caller reads so many keys itself, to see how long they take.
+const PROBE: usize = 8;
+/// They are slow from here on. Sharing what is in memory would cost more of the cores than it saves of the time.
+const SLOW: Duration = Duration::from_micros(300);
+
+/// Threads that are made when reads are first slow. Where the system gives none, the caller goes on alone.
+#[derive(Debug, Default)]
+pub(crate) struct Readers(OnceLock<Option<ThreadPool>>);
+
+impl Readers {
+    /// Cuts `keys` into runs, and joins what `read` makes of each.
+    pub(crate) fn read<K: Sync, T: Send, E: Send>(
+        &self,
+        keys: &[K],
+        read: impl Fn(&[K]) -> Result<Vec<T>, E> + Sync,
+    ) -> Result<Vec<T>, E> {
+        // So many workers wait side by side as it is; they would only queue up here.
+        if rayon::current_thread_index().is_some() && rayon::current_num_threads() >= THREADS {
+            return read(keys);
+        }
+        let Some((probe, rest)) = keys.split_at_checked(PROBE).filter(|(_, rest)| rest.len() >= PROBE) else {
+            return read(keys);
+        };
+        let begun = Instant::now();
+        let mut answers = read(probe)?;
+        let pool = if begun.elapsed() < SLOW { None } else { self.pool() };
+        let runs = match pool {
+            Some(pool) => pool.install(|| rest.par_chunks(rest.len().div_ceil(THREADS)).map(&read).collect()),
+            None => vec![read(rest)],
+        };
+        for run in runs {
+            answers.append(&mut run?);
+        }
+        Ok(answers)
+    }
+
+    fn pool(&self) -> Option<&ThreadPool> {
+        let start = || {
+            let threads = ThreadPoolBuilder::new().num_threads(THREADS);
+            threads.thread_name(|number| format!("read-{number}")).build().ok()
+        };
+        self.0.get_or_init(start).as_ref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Condvar, Mutex};
+
+    use super::*;
+
+    /// Gives each key back, later the smaller it is; fails from one key on.
+    fn slowly(keys: &[u32], fails_from: u32) -> Result<Vec<u32>, u32> {
+        let first = keys.first().copied().unwrap_or(0);
+        std::thread::sleep(SLOW.saturating_mul(64_u32.saturating_sub(first)));
+        let answer = |key: &u32| if *key < fails_from { Ok(*key) } else { Err(*key) };
+        keys.iter().map(answer).collect()
+    }
+
+    #[test]
+    fn answers_and_the_first_error_come_in_the_order_of_the_keys() {
+        let readers = Readers::default();
+        let keys: Vec<u32> = (0..40).collect();
+        for count in 0..40 {
+            let some: Vec<u32> = (0..count).collect();
+            assert_eq!(readers.read(&some, |run| slowly(run, u32::MAX)), Ok(some));
+            assert_eq!(readers.read(&keys, |run| slowly(run, count)), Err(count));
+        }
+    }
+
+    #[test]
+    fn one_of_many_workers_reads_by_itself() {
+        let workers = ThreadPoolBuilder::new().num_threads(THREADS).build().unwrap();
+        let readers = Readers::default();
+        workers
+            .install(|| readers.read(&[0; 40], |run| slowly(run, 1)))
+            .unwrap();
+        assert!(readers.0.get().is_none());
+    }
+
+    #[test]
+    fn slow_reads_wait_side_by_side() {
+        let (missing, came) = (Mutex::new(THREADS), Condvar::new());
+        let keys: Vec<u32> = (0..40).collect();
+        let answers = Readers::default().read(&keys, |run| {
+            if !run.contains(&0) {
+                let mut missing = missing.lock().unwrap();
+                *missing = missing.saturating_sub(1);
+                came.notify_all();
+                let waited = came.wait_timeout_while(missing, Duration::from_secs(30), |missing| *missing > 0);
+                assert_eq!(*waited.unwrap().0, 0, "the others never began");
+            }
+            slowly(run, u32::MAX)
+        });
+        assert_eq!(answers, Ok(keys));
+    }
+}

@@ -1,0 +1,3 @@
+//! HEADER
+
+pub(crate) mod manifest;

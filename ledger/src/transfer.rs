@@ -1,0 +1,6 @@
+//! HEADER
+
+#[cfg(feature = "store")]
+pub(crate) mod export;
+#[cfg(feature = "store")]
+pub(crate) mod import;

@@ -1,0 +1,377 @@
+//! Keeps the way through a chain: blocks in order, judged by the rules, executed, compared, from block 0 to the end.
+//!
+//! Invariants: the first block that is wrong ends the way, so nothing is judged on top of it; signatures are checked
+//! before anything is executed; what an earlier verification has checked counts only under a block of this chain.
+
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::{BlockId, Height};
+
+use super::ancestors::Trail;
+use super::blocks::Batch;
+use super::deferred_signatures::Claims;
+use super::pipeline::{Flow, Opened};
+use super::raw_store::Copy;
+use super::records::Findings;
+use super::replay::Replay;
+use super::report::{Finding, Kind, Level, Place, Progress, Report, Step, VerifyError, VerifyOptions};
+use super::scratch::Checked;
+use super::snapshot::Suspect;
+use super::source::{Read, Source};
+use super::threads::Threads;
+use super::{no_scratch, partial, stranger};
+use crate::block::Kind as BlockKind;
+use crate::certificate::{self, Certificate};
+use crate::rules::{Ancestors, ChainTip};
+
+/// After every so many jobs it is kept how far the verification is: some seconds of work.
+const NOTED_EVERY: u32 = 64;
+
+/// One verification.
+pub(super) struct Audit<'a> {
+    pub(super) threads: Threads,
+    pub(super) source: &'a mut dyn Source,
+    /// What the blocks are of, where it keeps more than them.
+    pub(super) copy: Option<&'a Copy>,
+    pub(super) options: VerifyOptions,
+    pub(super) progress: &'a mut dyn FnMut(Progress),
+    /// The last block that was found good.
+    pub(super) tip: ChainTip,
+    pub(super) trail: Trail,
+    pub(super) batch: Batch,
+    pub(super) claims: Claims,
+    /// None where nothing is executed.
+    pub(super) replay: Option<Replay>,
+    /// What an earlier verification has checked; block 0 where there was none.
+    pub(super) checked: Checked,
+    /// Jobs that are done.
+    pub(super) jobs: u32,
+    pub(super) chain: Findings,
+    pub(super) records: Findings,
+    pub(super) report: Report,
+    /// The height at which the stored records are to be compared; none where nothing was ever executed, or all of it
+    /// was lost in a crash before the first flush.
+    pub(super) stored_at: Option<Height>,
+    /// The last block of which there is only the header, and nothing else shows who was elected to write it.
+    pub(super) bare: Option<Height>,
+    /// An image of the state that is looked into, if one is.
+    pub(super) image: Option<Suspect>,
+}
+
+impl<'a> Audit<'a> {
+    pub(super) fn new(
+        source: &'a mut dyn Source,
+        tip: ChainTip,
+        trail: Trail,
+        options: VerifyOptions,
+        progress: &'a mut dyn FnMut(Progress),
+    ) -> Result<Self, VerifyError> {
+        Ok(Self {
+            threads: Threads::new()?,
+            source,
+            copy: None,
+            progress,
+            tip,
+            trail,
+            batch: Batch::default(),
+            claims: Claims::default(),
+            replay: None,
+            checked: Checked::default(),
+            jobs: 0,
+            chain: Findings::new(options.max_findings),
+            records: Findings::new(options.max_findings),
+            report: Report::empty(options.level),
+            stored_at: None,
+            bare: None,
+            image: None,
+            options,
+        })
+    }
+
+    /// All blocks, from block 0 to the last or to the first that is wrong.
+    pub(super) fn blocks(&mut self) -> Result<(), VerifyError> {
+        self.resume()?;
+        if !self.block_0()? {
+            return Ok(());
+        }
+        let mut flow = Flow::new(self.options.level, self.checked.height, self.threads.clone());
+        while let Some(job) = flow.next(self.source, &self.tip)? {
+            for opened in job.opened {
+                if let Err(finding) = self.accept(opened)? {
+                    self.flush()?;
+                    self.settle();
+                    self.end_at(finding);
+                    return Ok(());
+                }
+                if self.tip.id().height == self.checked.height && self.tip.id().hash != self.checked.hash {
+                    return Err(self.other_scratch());
+                }
+                self.look_at_image()?;
+                if Some(self.tip.id().height) == self.stored_at {
+                    self.flush()?;
+                    self.compare()?;
+                }
+            }
+            self.flush()?;
+            if self.claims.are_many() && !self.settle() {
+                return Ok(());
+            }
+            self.note(false)?;
+        }
+        if !self.settle() {
+            return Ok(());
+        }
+        match flow.end() {
+            (_, Some(flaw)) => self.end_at(flaw),
+            _ if self.tip.id().height < self.checked.height => return Err(self.other_scratch()),
+            (end, None) => self.end(end),
+        }
+        self.note(true)
+    }
+
+    /// Takes up what an earlier verification has left in the scratch directory.
+    fn resume(&mut self) -> Result<(), VerifyError> {
+        let scratch = self.options.scratch.as_deref();
+        let noted = scratch.and_then(|dir| Checked::read(dir, self.options.level));
+        let executed = self.replay.as_ref().map(|replay| replay.checked);
+        self.checked = match self.options.level {
+            Level::Replay => executed,
+            Level::Headers | Level::Bodies => noted,
+        }
+        .unwrap_or_default();
+        self.report.resumed = self.checked.height;
+        let genesis = self.tip.id().hash;
+        if self.checked.height == Height::ZERO && ![Hash::ZERO, genesis].contains(&self.checked.hash) {
+            return Err(self.other_scratch());
+        }
+        Ok(())
+    }
+
+    /// Sees to it now and then that another verification could go on from here; at the end in any case.
+    fn note(&mut self, at_end: bool) -> Result<(), VerifyError> {
+        self.jobs = self.jobs.saturating_add(1);
+        let due = at_end || self.jobs.is_power_of_two() || self.jobs.is_multiple_of(NOTED_EVERY);
+        let beyond = self.tip.id().height > self.checked.height;
+        let Some(scratch) = self.options.scratch.as_deref().filter(|_| due && beyond) else {
+            return Ok(());
+        };
+        if let Some(replay) = &mut self.replay {
+            return replay.flush();
+        }
+        if self.options.level == Level::Replay || !self.claims.are_none() {
+            return Ok(());
+        }
+        let BlockId { height, hash, .. } = self.tip.id();
+        let checked = Checked { height, hash };
+        checked.write(scratch, self.options.level).map_err(no_scratch)
+    }
+
+    fn other_scratch(&self) -> VerifyError {
+        VerifyError::OtherScratch {
+            dir: self.options.scratch.clone().unwrap_or_default(),
+            height: self.checked.height,
+            hash: self.checked.hash,
+        }
+    }
+
+    /// The chain ends here, for the next block is wrong.
+    fn end_at(&mut self, finding: Finding) {
+        self.chain.push(finding);
+        if self.tip.id().height < self.checked.height {
+            let text = "signatures below the first finding: an earlier verification had checked them, of a chain that \
+                        was sound up to a later block";
+            self.report.unchecked.push(text.to_owned());
+        }
+    }
+
+    /// Block 0 must be the given one. Gives whether to go on.
+    fn block_0(&mut self) -> Result<bool, VerifyError> {
+        let found = self.source.read(Height::ZERO);
+        let wrong = match found.and_then(|found| found.map(|raw| raw.open(Height::ZERO)).transpose()) {
+            Ok(Some(Read::Header { .. })) | Ok(None) => Some(Kind::Truncated.at_height(Height::ZERO, "it is missing")),
+            Ok(Some(Read::Whole(block))) if block.hash() != self.tip.id().hash => {
+                let damaged =
+                    || Kind::DamagedBlock.at_height(Height::ZERO, "it is not the block that the genesis file makes");
+                Some(stranger(&block, &self.tip).unwrap_or_else(damaged))
+            }
+            Ok(Some(Read::Whole(block))) if block.signature().is_some() => {
+                Some(Kind::DamagedBlock.at_height(Height::ZERO, "it is signed, which block 0 never is"))
+            }
+            Ok(Some(Read::Whole(_))) => None,
+            Err(finding) => Some(finding),
+        };
+        if let Some(finding) = wrong {
+            self.chain.push(finding);
+            return Ok(false);
+        }
+        self.report.tip = self.tip.id().hash;
+        self.expect();
+        if self.stored_at == Some(Height::ZERO) {
+            self.compare()?;
+        }
+        Ok(true)
+    }
+
+    /// Judges the next block, and takes it for the tip. Gives what is wrong with it, if anything is.
+    fn accept(&mut self, opened: Result<Opened, Finding>) -> Result<Result<(), Finding>, VerifyError> {
+        let (certificate, tip) = match opened.and_then(|opened| self.judge(opened)) {
+            Ok(good) => good,
+            Err(finding) => return Ok(Err(finding)),
+        };
+        self.tip = tip;
+        self.trail.extend(&self.tip).map_err(no_scratch)?;
+        self.expect();
+        if let Some(certificate) = certificate {
+            self.beside(certificate);
+        }
+        let partial = self.options.level == Level::Replay && self.replay.is_none();
+        let named = self.copy.filter(|_| partial);
+        Ok(named
+            .and_then(|copy| partial::named(copy, self.tip.header()))
+            .map_or(Ok(()), Err))
+    }
+
+    /// By the rules of the chain; signatures were looked at before.
+    fn judge(&mut self, opened: Opened) -> Result<(Option<Certificate>, ChainTip), Finding> {
+        let height = self.tip.id().height.next();
+        let broken = |fault| Finding::broken(height, &fault);
+        let signed = opened.signed_under == Some(self.tip.membership_height());
+        let tip = match opened.read {
+            Read::Whole(block) => {
+                let tip = match signed {
+                    true => self.tip.check_signed(&block, &self.trail),
+                    false => self.tip.check_among(&block, &self.trail),
+                };
+                let tip = tip.map_err(broken)?;
+                if let Some(bad) = opened.bad {
+                    return Err(bad);
+                }
+                self.batch.blocks.push(block);
+                tip
+            }
+            Read::Header { .. } if self.replay.is_some() => {
+                return Err(Kind::Truncated.at_height(height, "its body is missing, but its header is there"));
+            }
+            Read::Header {
+                header,
+                hash,
+                signature,
+            } => {
+                let tip = self.tip.check_header(&header, hash).map_err(broken)?;
+                let opens = header.kind == BlockKind::Opening;
+                if opens || self.options.level != Level::Headers {
+                    self.bare = Some(height);
+                }
+                let skips = self.options.level == Level::Headers && height <= self.checked.height;
+                if !signed && !skips {
+                    let claims = &mut self.claims;
+                    claims
+                        .push(tip.membership(), &header, hash, signature)
+                        .map_err(broken)?;
+                }
+                tip
+            }
+        };
+        Ok((opened.certificate, tip))
+    }
+
+    /// Takes note of a certificate of the tip.
+    fn beside(&mut self, certificate: Certificate) {
+        let (header, membership) = (self.tip.header(), self.tip.membership());
+        if self.options.level == Level::Headers {
+            return self.claims.certified_by(certificate, header, membership);
+        }
+        match certificate::judge(&certificate, header, membership) {
+            Ok(()) => {
+                self.report.certified = self.report.certified.max(Some(header.height));
+                self.batch.certificates.push(certificate);
+            }
+            Err(fault) => {
+                let detail = format!("its certificate: {fault}");
+                self.records
+                    .push(Kind::WrongCertificate.at_height(header.height, detail));
+            }
+        }
+    }
+
+    /// Executes what was found good since the last time.
+    pub(super) fn flush(&mut self) -> Result<(), VerifyError> {
+        let Batch { blocks, certificates } = std::mem::take(&mut self.batch);
+        let partial = self.copy.filter(|_| self.options.level == Level::Replay);
+        let wrong: Vec<Finding> = match (&mut self.replay, partial) {
+            (Some(replay), _) => replay.execute(&blocks, &certificates)?,
+            (None, Some(copy)) => blocks
+                .iter()
+                .filter_map(|block| partial::results(copy, block))
+                .collect(),
+            (None, None) => Vec::new(),
+        };
+        wrong.into_iter().for_each(|finding| self.chain.push(finding));
+        self.report.count(&blocks);
+        (self.report.height, self.report.tip) = (self.tip.id().height, self.tip.id().hash);
+        let done = self.report.height.next().get();
+        (self.progress)(Progress {
+            step: Step::Blocks,
+            done,
+            total: self.source.count().max(done),
+        });
+        Ok(())
+    }
+
+    /// Sees to the signatures of headers that were read alone. Gives whether they were good.
+    fn settle(&mut self) -> bool {
+        let (certified, findings) = self.claims.settle(&self.threads);
+        self.report.certified = self.report.certified.max(certified);
+        let mut good = true;
+        for finding in findings {
+            let wrong = finding
+                .height()
+                .filter(|_| finding.kind != Kind::WrongCertificate.code());
+            if let Some(last) = wrong.and_then(Height::previous) {
+                good = false;
+                let hash = self.trail.header(last).map(|(hash, _)| hash);
+                (self.report.height, self.report.tip) = (last, hash.unwrap_or_default());
+            }
+            self.chain.push(finding);
+        }
+        good
+    }
+
+    /// The tip may be the block that is expected.
+    fn expect(&mut self) {
+        let tip = self.tip.id();
+        let expected = self.options.expect.filter(|expect| expect.0 == tip.height);
+        if let Some((height, expected)) = expected.filter(|expect| expect.1 != tip.hash) {
+            let detail = format!("block {expected} was expected, the copy has {}", tip.hash);
+            self.chain.push(Kind::UnexpectedBlock.at_height(height, detail));
+        }
+    }
+
+    /// The last block is the tip, and `height` the one above it.
+    fn end(&mut self, height: Height) {
+        for finding in self.source.beyond(height) {
+            self.chain.push(finding);
+        }
+        let tip = self.tip.id().height;
+        if let Some((expected, _)) = self.options.expect.filter(|expect| expect.0 > tip) {
+            let detail = format!("the copy ends at block {tip}, but block {expected} was expected");
+            self.chain.push(Kind::Cut.at_height(height, detail));
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Result<Report, VerifyError> {
+        self.trail.check().map_err(no_scratch)?;
+        // Damage in what nobody needs to read.
+        let unsaid = self.chain.is_empty() && self.records.is_empty();
+        let damage = self.copy.and_then(|copy| copy.damage.as_ref());
+        if let Some(text) = damage.filter(|_| unsaid) {
+            let detail = format!("the database is damaged: {text}");
+            self.chain.push(Kind::DamagedDatabase.at(Place::Copy, detail));
+        }
+        self.chain.append(self.records);
+        self.report
+            .unchecked
+            .extend(self.options.level.leaves_open().map(str::to_owned));
+        self.report.findings = self.chain.into_list();
+        Ok(self.report)
+    }
+}

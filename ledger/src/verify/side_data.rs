@@ -1,0 +1,190 @@
+//! Keeps what is checked of a copy beside its blocks: certificates, and what it has derived, at its own height.
+//!
+//! Invariant: a certificate beside the chain is judged by the headers that were found good, not by what is stored with
+//! it. Leaves comparing single records to `records`.
+
+use quipu_crypto::id::Height;
+
+use super::driver::Audit;
+use super::raw_store::Copy;
+use super::records::{self, DERIVED, Findings};
+use super::report::{Finding, Kind, Level, Place, Progress, Step, VerifyError};
+use super::{checksums, partial, replay};
+use crate::block::Executed;
+use crate::certificate::{self, Certificate};
+use crate::codec;
+use crate::limits::MAX_CERTIFICATE_BYTES;
+use crate::rules::Ancestors;
+use crate::store::Known;
+use crate::store::db::schema::{Family, decode_height_key, height_key, meta};
+
+/// The height whose records the copy has, as it says itself.
+pub(super) fn executed_height(copy: &Copy) -> Option<Height> {
+    let stored = copy.get(Family::Meta, meta::EXECUTED).ok().flatten();
+    if let Some(executed) = stored
+        .as_ref()
+        .and_then(|bytes| codec::decode::<Executed>(bytes, 256).ok())
+    {
+        return Some(executed.height);
+    }
+    if stored.is_none() && records::nothing_derived(copy) {
+        return None;
+    }
+    // The record itself becomes a finding when it is compared; the results say what it must have been.
+    Some(last_height(copy, Family::Results))
+}
+
+/// The last height that a family has a record of.
+pub(super) fn last_height(copy: &Copy, family: Family) -> Height {
+    let last = copy.last_key(family);
+    last.and_then(|key| decode_height_key(&key).ok()).unwrap_or_default()
+}
+
+impl Audit<'_> {
+    /// Compares what is stored with the replay, both being at the copy's executed height.
+    pub(super) fn compare(&mut self) -> Result<(), VerifyError> {
+        let (Some(copy), Some(executed)) = (self.copy, &mut self.replay) else {
+            return Ok(());
+        };
+        let dir = executed.store.dir().with_file_name("whole");
+        let (known, counts) = executed.known()?;
+        records::compare_meta(copy, known, &mut self.records)?;
+        (self.progress)(Progress {
+            step: Step::Records,
+            done: 0,
+            total: u64::try_from(DERIVED.len()).unwrap_or(u64::MAX),
+        });
+        let max = self.options.max_findings;
+        let exactly = |known: Known<'_>, family| {
+            let mut findings = Findings::new(max);
+            records::compare(copy, known, family, &mut findings).map(|()| findings)
+        };
+        // None where what was counted does not agree.
+        let compared = self.threads.each(DERIVED.to_vec(), |family| {
+            match counts.filter(|counts| counts.of(family).is_some()) {
+                Some(counts) => {
+                    checksums::agrees(copy, known, counts, family).map(|agrees| agrees.then(|| Findings::new(max)))
+                }
+                None => exactly(known, family).map(Some),
+            }
+        });
+        let mut whole = None;
+        for (family, findings) in DERIVED.into_iter().zip(compared) {
+            if let Some(findings) = findings? {
+                self.records.append(findings);
+                continue;
+            }
+            let whole = match &mut whole {
+                Some(whole) => whole,
+                None => whole.insert(checksums::store_all(copy, &dir, self.tip.id().height, self.progress)?),
+            };
+            let findings = exactly(whole.known()?.0, family)?;
+            if findings.is_empty() && max > 0 {
+                let what = format!("{} did not agree with the chain, and now does", family.name());
+                return Err(VerifyError::Changed(what));
+            }
+            self.records.append(findings);
+        }
+        // Closed first.
+        if whole.take().is_some() {
+            replay::remove(&dir)?;
+        }
+        Ok(())
+    }
+
+    /// What does not hang on the replay.
+    pub(super) fn rest(&mut self) {
+        let Some(copy) = self.copy else { return };
+        records::check_meta(copy, self.tip.network(), &mut self.records);
+        // With the headers, the newest were judged already.
+        if self.options.level != Level::Headers {
+            self.certificates(copy);
+        }
+        self.uncertified();
+        if self.options.level == Level::Replay && self.replay.is_none() && self.chain.is_empty() {
+            let open = partial::state(copy, &self.trail, &self.tip, &mut self.records);
+            self.report.unchecked.extend(open);
+        }
+        self.report.committed = self.committed();
+    }
+
+    /// Blocks that nothing but their proposer's word stands for.
+    pub(super) fn uncertified(&mut self) {
+        if self.tip.membership().parameters.certificates {
+            let first = self.report.certified.map_or(Height::ZERO, Height::next);
+            let above = (first.get()..=self.report.height.get()).map(Height);
+            let has_transactions = |height: &Height| {
+                let found = self.trail.header(*height);
+                found.is_some_and(|(_, header)| header.has_transactions())
+            };
+            self.report.on_trust = u64::try_from(above.filter(has_transactions).count()).unwrap_or(u64::MAX);
+        }
+        if let Some(bare) = self.bare.filter(|bare| self.report.certified < Some(*bare)) {
+            let open = partial::not_certified(bare, self.tip.membership(), &mut self.records);
+            self.report.unchecked.extend(open);
+        }
+    }
+
+    /// The last block that is final, as far as certificates show it or the source says it.
+    pub(super) fn committed(&self) -> Height {
+        let said = self.source.committed().min(self.report.height);
+        said.max(self.report.certified.unwrap_or_default())
+    }
+
+    /// Certificates beside the chain, of blocks that were found good.
+    fn certificates(&mut self, copy: &Copy) {
+        let Ok(mut stored) = copy.cursor(Family::Certificates) else {
+            return;
+        };
+        loop {
+            let wrong = match stored.item() {
+                Ok(Some((key, value))) => self.judge_certificate(key, value),
+                Ok(None) => return,
+                Err(_) => return self.unreadable_certificate(copy),
+            };
+            if let Some(finding) = wrong {
+                self.records.push(finding);
+            }
+            stored.advance();
+        }
+    }
+
+    /// Names the first height at which a certificate cannot be read.
+    fn unreadable_certificate(&mut self, copy: &Copy) {
+        let readable = |height: u64| copy.get(Family::Certificates, &height_key(Height(height)));
+        let first = (0..=self.report.height.get()).find_map(|height| readable(height).err().map(|flaw| (height, flaw)));
+        let finding = match first {
+            Some((height, flaw)) => {
+                Kind::DamagedDatabase.at_height(Height(height), format!("its certificate cannot be read: {flaw}"))
+            }
+            None => Kind::DamagedDatabase.at(Place::Copy, "certificates cannot be read"),
+        };
+        self.records.push(finding);
+    }
+
+    fn judge_certificate(&mut self, key: &[u8], value: &[u8]) -> Option<Finding> {
+        let unknown = || Place::Key(format!("certificates/{}", key.escape_ascii()));
+        let Ok(height) = decode_height_key(key) else {
+            return Some(Kind::WrongCertificate.at(unknown(), "its key is not a height"));
+        };
+        if height > self.report.height {
+            return None; // of a block that is missing or was not reached: `beyond` speaks of it
+        }
+        let wrong = |why: String| Some(Kind::WrongCertificate.at_height(height, format!("its certificate: {why}")));
+        let certificate: Certificate = match codec::decode(value, MAX_CERTIFICATE_BYTES) {
+            Ok(certificate) => certificate,
+            Err(error) => return wrong(error.to_string()),
+        };
+        let Some((_, header)) = self.trail.header(height) else {
+            return wrong("the header cannot be read".to_owned());
+        };
+        let Some(membership) = self.trail.membership(header.membership) else {
+            return wrong("the membership cannot be read".to_owned());
+        };
+        if let Err(fault) = certificate::judge(&certificate, &header, &membership) {
+            return wrong(fault.to_string());
+        }
+        self.report.certified = self.report.certified.max(Some(height));
+        None
+    }
+}
