@@ -13,13 +13,14 @@ use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
 use quipu_node::config::Contact;
 
-use crate::failure::Failure;
+use crate::commands::audit::{evidence, export, import, proof, receipt, verify};
+use crate::commands::data::{block, get, history, scan, tx, watch};
+use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
+use crate::commands::ops::{backup, doctor, top};
+use crate::commands::{bench, devnet, docs};
+use crate::error::Failure;
+use crate::output::format::{Contacts, read_contacts, read_duration};
 use crate::output::{Format, Output};
-use crate::value::{Contacts, read_contacts, read_duration};
-use crate::{
-    backup, bench, block, doctor, documents, evidence, export, genesis, get, history, import, key, member, namespace,
-    network, node, organisation, parameter, proof, receipt, request, scan, top, tx, verify, watch,
-};
 
 const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 usage, 3 verification failed, 4 not found, \
     5 unavailable or timed out, 6 rejected by the ledger.";
@@ -101,7 +102,7 @@ pub(crate) struct Identity {
 pub(crate) enum Command {
     /// Run development networks of real nodes on this machine.
     #[command(subcommand)]
-    Network(network::Network),
+    Network(devnet::Network),
     /// Manage nodes: list, add, promote, remove, rotate keys, transfer leadership.
     #[command(subcommand)]
     Node(node::Node),
@@ -165,9 +166,9 @@ pub(crate) enum Command {
     /// Measure throughput and latency of signed transactions.
     Bench(bench::Bench),
     /// Print a shell completion script.
-    Completions(documents::Completions),
+    Completions(docs::Completions),
     /// Print the man page of a subcommand, or write all man pages to a directory.
-    Man(documents::Man),
+    Man(docs::Man),
 }
 
 impl Command {

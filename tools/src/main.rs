@@ -1,48 +1,16 @@
 //! # quipu: the command line of Quipu
 //!
 //! One file for each verb; `cli` is the tree of them. Data go to standard output, everything else to standard error,
-//! both through `output`; whatever fails ends as a `failure::Failure`, which has the exit code and the advice.
+//! both through `output`; whatever fails ends as a `error::Failure`, which has the exit code and the advice.
 #![forbid(unsafe_code)]
 
-mod backup;
-mod bench;
-mod block;
-mod certified;
-mod chain_time;
-mod change;
 mod cli;
-mod doctor;
-mod documents;
-mod draft;
-mod evidence;
-mod export;
-mod failure;
-mod genesis;
-mod get;
-mod history;
-mod import;
-mod key;
-mod member;
-mod namespace;
-mod network;
-mod node;
-mod offline;
-mod organisation;
+mod commands;
+mod error;
 mod output;
-mod parameter;
-mod passphrase;
-mod progress;
-mod proof;
-mod receipt;
-mod request;
-mod scan;
-mod scar;
+pub(crate) mod records;
+mod rpc;
 mod session;
-mod top;
-mod tx;
-mod value;
-mod verify;
-mod watch;
 
 use std::process::ExitCode;
 

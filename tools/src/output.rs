@@ -4,6 +4,10 @@
 //! measurements (seconds, rates, latencies) and process ids are numbers; hex has no 0x. Nothing is written after the
 //! reader has gone, and nothing panics then.
 
+pub(crate) mod atomic_file;
+pub(crate) mod format;
+pub(crate) mod progress;
+
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
@@ -11,7 +15,7 @@ use std::process::ExitCode;
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
-use crate::failure::{Exit, Failure};
+use crate::error::{Exit, Failure};
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

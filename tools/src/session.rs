@@ -3,6 +3,9 @@
 //! Invariants: the genesis is complete and signed before anything is sent; every answer that means "not now" has become
 //! a [`Failure`] with its exit code. Leaves what the answers say to the verbs.
 
+pub(crate) mod offline;
+pub(crate) mod passphrase;
+
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,8 +20,8 @@ use quipu_node::config::Contact;
 use tokio::runtime::Runtime;
 
 use crate::cli::{Global, Identity};
-use crate::failure::{Exit, Failure};
-use crate::passphrase;
+use crate::error::{Exit, Failure};
+use crate::session::passphrase;
 
 /// The genesis in a network's directory.
 pub(crate) const GENESIS_FILE: &str = "genesis.toml";

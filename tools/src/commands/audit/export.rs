@@ -1,0 +1,158 @@
+//! Keeps `export`: the whole chain of a stopped node, a copy or a backup in one file.
+//!
+//! Invariants: what has its name is whole; nothing is written over; the copy is not changed. Leaves what an export of
+//! the format `blocks` proves to `verify`.
+
+mod ndjson;
+mod sink;
+
+use std::path::PathBuf;
+use std::{fs, io};
+
+use clap::{Args, ValueEnum};
+use quipu_crypto::id::BlockId;
+use quipu_ledger::export::{Chain, ChainError, Writer};
+use quipu_ledger::store::{OpenError, StoreError};
+use quipu_ledger::verify::VerifyError;
+use serde_json::json;
+use sink::Target;
+
+use crate::commands::data::block::Executed;
+use crate::error::{Exit, Failure};
+use crate::output::progress::Progress;
+use crate::output::{self, Output};
+
+/// Export the whole chain of a stopped node, a copy or a backup to one file.
+#[derive(Args, Debug)]
+pub(crate) struct Export {
+    /// A node's directory, its data directory, a copy of it, or a backup.
+    dir: PathBuf,
+    /// The export format.
+    #[arg(long, value_enum, default_value_t)]
+    format: Format,
+    /// The output file (default: standard output).
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+/// How an export is written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum Format {
+    /// All signed data: `quipu verify` checks it using only the genesis, and `quipu import` creates a copy from it.
+    #[default]
+    Blocks,
+    /// One line of JSON per block, with transactions and results, for other programs to read. Cannot be verified.
+    Ndjson,
+}
+
+/// An export under way.
+enum Draft {
+    Blocks(Writer<Target>),
+    Lines(Target),
+}
+
+impl Export {
+    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
+        let target = Target::open(self.out.as_deref(), self.format == Format::Ndjson)?;
+        let chain = Chain::open(&self.dir).map_err(not_exported)?;
+        let shown = Progress::new(output, "blocks", 0);
+        let transactions = self.write(&chain, target, &shown)?;
+        drop(shown);
+        self.tell(chain.last(), transactions, output)
+    }
+
+    /// Writes the chain, and counts its transactions.
+    fn write(&self, chain: &Chain, target: Target, shown: &Progress) -> Result<u64, Failure> {
+        let unwritten = |error: io::Error| match &self.out {
+            Some(file) => Failure::file(file, "write", &error),
+            None => output::unwritten(&error),
+        };
+        let mut draft = Draft::begin(self.format, target).map_err(unwritten)?;
+        let total = chain.last().height.next().get();
+        let mut transactions = 0_u64;
+        for exported in chain.blocks() {
+            let (block, certificate) = exported.map_err(not_read)?;
+            let count = u64::try_from(block.transactions().len()).unwrap_or(u64::MAX);
+            transactions = transactions.saturating_add(count);
+            let done = block.header().height.next().get();
+            match &mut draft {
+                Draft::Blocks(writer) => writer.put(&block, certificate),
+                Draft::Lines(target) => {
+                    let outcomes = chain.outcomes(block.header().height).map_err(not_read)?;
+                    let outcomes = outcomes.unwrap_or_default();
+                    ndjson::write(&Executed { block, outcomes }, target)
+                }
+            }
+            .map_err(unwritten)?;
+            shown.set(done, total);
+        }
+        draft.end().map_err(unwritten)?;
+        Ok(transactions)
+    }
+
+    fn tell(&self, last: BlockId, transactions: u64, output: Output) -> Result<(), Failure> {
+        let text = format!(
+            "last block    {} {}\ntransactions  {transactions}",
+            last.height, last.hash
+        );
+        let Some(path) = &self.out else {
+            output.note(text);
+            return Ok(());
+        };
+        let length = fs::metadata(path).map_err(|error| Failure::file(path, "read", &error))?;
+        let (file, length) = (path.display(), length.len());
+        let json = json!({
+            "file": path,
+            "bytes": length.to_string(),
+            "height": last.height.to_string(),
+            "tip": last.hash.to_string(),
+            "transactions": transactions.to_string(),
+        });
+        let text = format!("export        {file}, {length} bytes\n{text}");
+        output.done(&json, text, format_args!("the export {file} was written"))
+    }
+}
+
+impl Draft {
+    fn begin(format: Format, target: Target) -> io::Result<Self> {
+        match format {
+            Format::Blocks => Writer::begin(target).map(Self::Blocks),
+            Format::Ndjson => Ok(Self::Lines(target)),
+        }
+    }
+
+    fn end(self) -> io::Result<()> {
+        match self {
+            Self::Blocks(writer) => writer.end()?.keep(),
+            Self::Lines(target) => target.keep(),
+        }
+    }
+}
+
+fn not_exported(error: ChainError) -> Failure {
+    let elsewhere = "export from a node that keeps everything; `quipu network status` shows which one has it";
+    match error {
+        ChainError::Place(error @ VerifyError::InUse { .. }) => {
+            Failure::general("in_use", error).hint("stop the node, or export a backup of it: `quipu backup create`")
+        }
+        ChainError::Place(error) => error.into(),
+        ChainError::Pruned { .. } | ChainError::Gap { .. } => Failure::general("not_whole", error).hint(elsewhere),
+        ChainError::Scratch(_) | ChainError::Open(OpenError::Format { .. } | OpenError::InUse { .. }) => {
+            Failure::general("not_opened", error)
+        }
+        ChainError::Open(error) if error.is_environmental() => Failure::environment(error),
+        _ => wrong(error),
+    }
+}
+
+fn not_read(error: StoreError) -> Failure {
+    if error.is_environmental() {
+        return Failure::environment(error);
+    }
+    wrong(error)
+}
+
+fn wrong(error: impl std::fmt::Display) -> Failure {
+    Failure::new(Exit::Verification, "damaged", error)
+        .hint("there is no whole export; `quipu verify` names all that is wrong with a copy")
+}

@@ -1,0 +1,101 @@
+//! Keeps how a block looks as one line of JSON, with everything in it that people and programs can make something of.
+//!
+//! Invariant: fields that `block show` has as well mean the same here, but for `transactions`, which are whole.
+
+use std::io::{self, Write};
+
+use quipu_ledger::block::Items;
+use quipu_ledger::membership::MembershipRecord;
+use quipu_ledger::result::Outcome;
+use quipu_ledger::transaction::SignedTransaction;
+use quipu_ledger::vote::SignatureEntry;
+use quipu_node::http::operations_json;
+use serde_json::{Value, json};
+
+use crate::commands::data::block::Executed;
+use crate::commands::governance::genesis::{membership_json, node_json};
+use crate::output::format::{bytes_json, time_text, with};
+
+/// Writes the line of a block.
+pub(super) fn write(executed: &Executed, output: &mut impl Write) -> io::Result<()> {
+    serde_json::to_writer(&mut *output, &line(executed))?;
+    output.write_all(b"\n")
+}
+
+fn line(executed: &Executed) -> Value {
+    let Executed { block, outcomes } = executed;
+    let header = block.header();
+    let transactions = block.transactions().iter().enumerate();
+    let transactions = transactions.map(|(position, transaction)| of(transaction, outcomes.get(position)));
+    let transactions = transactions.collect::<Vec<_>>();
+    let mut line = with(
+        executed.json(),
+        [
+            ("network", json!(header.network.to_string())),
+            ("membership", json!(header.membership.to_string())),
+            ("results_chain", json!(header.executed.results_chain.to_string())),
+            ("signature", json!(block.signature().map(signature))),
+            ("transactions", json!(transactions)),
+        ],
+    );
+    if outcomes.len() < block.transactions().len() {
+        line = with(line, [("failed", Value::Null)]);
+    }
+    match &block.body().items {
+        Items::Transactions(_) => line,
+        Items::Votes(votes) => with(line, [("votes", votes.iter().map(vote).collect())]),
+        Items::Membership(record) => with(line, [("change", change(record))]),
+    }
+}
+
+fn signature(signature: &quipu_crypto::signature::Signature) -> String {
+    hex::encode(signature.as_bytes())
+}
+
+/// A transaction; without an outcome, nobody has executed it yet.
+fn of(transaction: &SignedTransaction, outcome: Option<&Outcome>) -> Value {
+    let body = transaction.body();
+    let (status, reason) = match outcome {
+        None => (None, None),
+        Some(Outcome::Applied) => (Some("applied"), None),
+        Some(Outcome::Failed(reason)) => (Some("failed"), Some(reason.code())),
+    };
+    json!({
+        "id": transaction.id().to_string(),
+        "status": status,
+        "reason": reason,
+        "sender": body.sender.to_string(),
+        "nonce": hex::encode(body.nonce),
+        "expires_at": time_text(body.expires_at),
+        "operations": operations_json(&body.operations),
+        "memo": bytes_json(&body.memo),
+        "signature": signature(transaction.signature()),
+    })
+}
+
+fn vote(vote: &SignatureEntry) -> Value {
+    json!({
+        "slot": vote.slot.to_string(),
+        "outgoing": vote.outgoing,
+        "signature": signature(&vote.signature),
+    })
+}
+
+/// The membership that begins here, and who has asked for it.
+fn change(record: &MembershipRecord) -> Value {
+    let names = |approvals: &[(String, _)]| json!(approvals.iter().map(|(name, _)| name).collect::<Vec<_>>());
+    let (step, approved) = match record {
+        MembershipRecord::Genesis(_) => ("genesis", Value::Null),
+        MembershipRecord::Joint { request, .. } => ("joint", names(&request.approvals)),
+        MembershipRecord::Final { .. } => ("final", Value::Null),
+        MembershipRecord::Recovery { request, .. } => ("recovery", names(&request.approvals)),
+    };
+    let membership = record.membership();
+    let outgoing = membership.outgoing.iter().map(node_json).collect::<Vec<_>>();
+    let fields = [
+        ("step", json!(step)),
+        ("approved_by", approved),
+        ("outgoing", json!(outgoing)),
+    ];
+    with(membership_json(membership), fields)
+}

@@ -1,0 +1,73 @@
+//! Keeps `import`: a copy of the chain, made of an export that is verified on the way.
+//!
+//! Invariants: the directory is filled only if nothing was wrong with the export; the result is a backup, so that
+//! whatever takes one takes it. Leaves making a node of it to `backup restore`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use quipu_ledger::backup::MANIFEST_FILE;
+use quipu_ledger::export;
+use quipu_node::staging::Staging;
+use serde_json::json;
+
+use crate::commands::audit::verify::{Against, open_export, report_json, report_text, verdict};
+use crate::error::{ENVIRONMENT_HINT, Failure};
+use crate::output::Output;
+use crate::output::format::with;
+
+/// Create a copy of the chain from an export, fully verifying it in the process.
+#[derive(Args, Debug)]
+pub(crate) struct Import {
+    /// The export file, in the `blocks` format.
+    file: PathBuf,
+    /// A new or empty directory. The result is a backup, which `quipu backup restore` can turn into a node.
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    #[command(flatten)]
+    against: Against,
+}
+
+impl Import {
+    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
+        let failed = |error| Failure::file(&self.dir, "make", &error);
+        let exists = || {
+            let text = format!(
+                "{} exists and is not an empty directory; nothing was changed",
+                self.dir.display()
+            );
+            Failure::general("exists", text).hint("choose another directory, or empty it")
+        };
+        if self.dir.is_file() {
+            return Err(exists());
+        }
+        let staging = Staging::begin(&self.dir).map_err(failed)?;
+        if !staging.is_vacant(&[]).map_err(failed)? {
+            return Err(exists());
+        }
+        let report = self.against.verify(output, |genesis, progress| {
+            let export = open_export(&self.file)?;
+            export::import(export, genesis, staging.path(), self.against.options(), progress)
+        });
+        let report = report.map_err(|failure| match failure.code.as_ref() {
+            // What is replayed becomes the copy, so it lies there.
+            "scratch" if failure.hint != ENVIRONMENT_HINT => {
+                failure.hint("see that there is room where the copy is to be made")
+            }
+            _ => failure,
+        })?;
+        if !report.ok() {
+            drop(staging);
+            output.data(&report_json(&report), report_text(&report))?;
+            return verdict(&report).map_err(|failure| Failure {
+                hint: "nothing was made; take an export from another organisation".to_owned(),
+                ..failure
+            });
+        }
+        staging.publish(MANIFEST_FILE).map_err(failed)?;
+        let dir = self.dir.display();
+        let json = with(report_json(&report), [("dir", json!(self.dir))]);
+        let text = format!("imported      into {dir}\n{}", report_text(&report));
+        output.done(&json, text, format_args!("the copy {dir} was made"))
+    }
+}

@@ -1,0 +1,210 @@
+//! Keeps state proofs: how `get` and `scan` get one, and `proof verify`, which checks one without any network.
+//!
+//! Invariants: what a node sends counts only once it was verified here, and answers what was asked; nothing is shown
+//! that was not proven. Leaves reads that are not proven to the verbs.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::Height;
+use quipu_ledger::display::in_line;
+use quipu_ledger::limits::MAX_PROOF_BYTES;
+use quipu_ledger::proof::{ProvenState, Question, StateProof};
+use quipu_node::client_protocol::{Answer, Call, Entry};
+use serde_json::{Value, json};
+
+use crate::cli::Global;
+use crate::commands::data::get::{Reading, entry_json};
+use crate::error::{Exit, Failure};
+use crate::output::Output;
+use crate::output::format::{bytes_json, read_block_name, read_duration, with};
+use crate::rpc::certification;
+use crate::rpc::certification::{Demanded, Verdict, refused};
+use crate::session::offline::Offline;
+use crate::session::{READ_TIMEOUT, Session, unexpected};
+
+/// Verify state proofs, which prove a key's value or its absence to third parties.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Proof {
+    /// Verify a proof using only the genesis, and show what it proves and who signed it. Exits with 3 if it is invalid.
+    Verify(Verify),
+}
+
+/// Verify a proof using only the genesis, and show what it proves and who signed it.
+#[derive(Args, Debug)]
+pub(crate) struct Verify {
+    #[command(flatten)]
+    offline: Offline,
+    #[command(flatten)]
+    demanded: Demanded,
+}
+
+/// Options for reading with a proof.
+#[derive(Args, Debug)]
+pub(crate) struct Proving {
+    /// Do not trust the responding node: accept the result only with a proof signed by a majority of the voters.
+    #[arg(long)]
+    pub(crate) proof: bool,
+    /// Write the proof to a file, for `quipu proof verify`.
+    #[arg(long, value_name = "FILE", requires = "proof")]
+    pub(crate) out: Option<PathBuf>,
+    /// Prove the voter set starting from this trusted block. Verifiers must pass the same block with --trust.
+    #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name, requires = "proof")]
+    trust: Option<(Height, Hash)>,
+    /// Require a state certified at most this long ago, by this machine's clock, so that a node cannot hide later
+    /// changes. A quiet network is asked for a fresh block.
+    #[arg(long, value_name = "TIME", value_parser = read_duration, requires = "proof")]
+    pub(crate) max_age: Option<Duration>,
+}
+
+/// An answer that is proven, and what is told of it beside.
+pub(crate) struct Proven {
+    pub(crate) state: ProvenState,
+    /// Where the proof was written.
+    file: Option<PathBuf>,
+    bytes: usize,
+}
+
+impl Proof {
+    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
+        let Self::Verify(verb) = self;
+        verb.run(output)
+    }
+}
+
+impl Verify {
+    fn run(&self, output: Output) -> Result<(), Failure> {
+        let (bytes, genesis) = self.offline.read(MAX_PROOF_BYTES)?;
+        let from = self.offline.name();
+        let proof = StateProof::decode(&bytes).map_err(|error| {
+            let text = format!("{from}: not a state proof: {error}");
+            Failure::new(Exit::Verification, "false_proof", text)
+                .hint("do not rely on it; get it again with `quipu get --proof --out`")
+        })?;
+        let proven = proof
+            .verify(&genesis, &self.demanded.demands())
+            .map_err(|fault| refused(&from, "proof", &fault))?;
+        output.data(&state_json(&proven), state_text(&proven))
+    }
+}
+
+impl Proving {
+    /// Asks for the answer to `question` as it was after the block at `at`, or as it is now, until it can be proven.
+    pub(crate) async fn ask(
+        &self,
+        (session, global, reading): (&Session, &Global, &Reading),
+        question: &Question,
+        at: Option<Height>,
+        limit: u32,
+    ) -> Result<Proven, Failure> {
+        session.expect_state_proofs()?;
+        let call = Call::ProveState {
+            question: question.clone(),
+            at,
+            since: self.trust.map(|(height, _)| height),
+            limit,
+            consistency: reading.consistency.into(),
+        };
+        let what = at.map_or_else(|| "the state".to_owned(), |at| format!("block {at}"));
+        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
+        let fetch = async |wait| match certification::ask(session, call.clone(), wait, &what).await? {
+            Answer::StateProof { proof } => self.verify(session, proof.into_vec()),
+            Answer::NotFound { height } => Err(not_yet(&what, height)),
+            other => Err(unexpected(&other)),
+        };
+        // A fresh block does not make the state at a fixed height any younger.
+        let max_age = self.max_age.filter(|_| at.is_none());
+        let (state, bytes) = certification::fetch_fresh(session, max_age, wait, fetch)
+            .await?
+            .map_err(|fault| refused("what the node sent", "proof", &fault))?;
+        if state.question != *question || at.is_some_and(|at| at != state.height) {
+            return Err(odd(&format!("that proves something else: {state}")));
+        }
+        if let Some(path) = &self.out {
+            std::fs::write(path, &bytes).map_err(|error| Failure::file(path, "write", &error))?;
+        }
+        Ok(Proven {
+            state,
+            file: self.out.clone(),
+            bytes: bytes.len(),
+        })
+    }
+
+    fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<Verdict<(ProvenState, Vec<u8>)>, Failure> {
+        let proof = StateProof::decode(&bytes).map_err(|error| odd(&format!("that is no state proof: {error}")))?;
+        let verdict = proof.verify(
+            &session.genesis.block(),
+            &certification::demands(self.trust, self.max_age),
+        );
+        Ok(verdict.map(|state| (state, bytes)))
+    }
+}
+
+/// For whoever asks for the state after a block that is not there yet.
+pub(crate) fn not_yet(what: &str, last: Height) -> Failure {
+    let text = format!("{what} is not executed yet, the last one is {last}");
+    Failure::new(Exit::NotFound, "not_found", text).hint("`quipu block show` tells the last executed height")
+}
+
+impl Proven {
+    /// For the object of a read: by what it is proven.
+    pub(crate) fn json(&self) -> Value {
+        let height = json!({"height": self.state.height.to_string(), "bytes": self.bytes.to_string()});
+        let file = self.file.as_ref().map(|file| file.display().to_string());
+        with(
+            with(height, [("file", json!(file))]),
+            certification::fields(&self.state.certified),
+        )
+    }
+
+    /// For people, beside the data.
+    pub(crate) fn note(&self) -> String {
+        let written = self
+            .file
+            .as_ref()
+            .map(|file| format!("\nproof         {}", file.display()));
+        format!("proven        {}{}", self.state, written.unwrap_or_default())
+    }
+}
+
+fn odd(text: &str) -> Failure {
+    Failure::general("protocol", format!("the node sent something, but {text}")).hint("ask another node")
+}
+
+fn state_json(proven: &ProvenState) -> Value {
+    let (namespace, question) = match &proven.question {
+        Question::Key(key) => (key.namespace(), json!({"key": bytes_json(key.key())})),
+        Question::Prefix {
+            namespace,
+            prefix,
+            after,
+        } => {
+            let after = after.as_ref().map(|after| bytes_json(after));
+            (
+                namespace.as_str(),
+                json!({"prefix": bytes_json(prefix), "after": after}),
+            )
+        }
+    };
+    let entries = proven.entries.iter().cloned().map(Entry::from);
+    let json = json!({
+        "height": proven.height.to_string(),
+        "asked": with(question, [("namespace", json!(namespace))]),
+        "entries": entries.map(|entry| entry_json(namespace, &entry)).collect::<Vec<_>>(),
+        "next": proven.next.as_ref().map(|next| bytes_json(next)),
+    });
+    with(json, certification::fields(&proven.certified))
+}
+
+fn state_text(proven: &ProvenState) -> String {
+    let mut text = format!("proven        {proven}");
+    if matches!(proven.question, Question::Prefix { .. }) {
+        for entry in &proven.entries {
+            let (key, value) = (in_line(&entry.key), in_line(&entry.value));
+            text.push_str(&format!("\nentry         {key}\t{value}"));
+        }
+    }
+    text + &certification::lines(&proven.certified)
+}

@@ -1,0 +1,92 @@
+//! Keeps `receipt`: what a receipt proves, in words and in JSON, whoever made it.
+//!
+//! Invariant: nothing of a receipt is shown that was not proven. Leaves getting one and reading one to the verbs.
+
+mod get;
+mod verify;
+
+use clap::Subcommand;
+use quipu_ledger::display::in_line;
+use quipu_ledger::operation::{Condition, Operation};
+use quipu_ledger::receipt::Proven;
+use quipu_ledger::result::{Outcome, Reason};
+use quipu_node::http::operations_json;
+use serde_json::{Value, json};
+
+use crate::cli::Global;
+use crate::commands::data::tx::describe;
+use crate::error::Failure;
+use crate::output::Output;
+use crate::output::format::{bytes_json, with};
+use crate::rpc::certification;
+
+/// Get and verify receipts, which prove a transaction to third parties offline.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Receipt {
+    /// Fetch the receipt of a transaction and write it to a file.
+    Get(get::Get),
+    /// Verify a receipt using only the genesis, and show what it proves and who signed it. Exits with 3 if it is
+    /// invalid.
+    Verify(verify::Verify),
+}
+
+impl Receipt {
+    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        match self {
+            Self::Get(verb) => verb.run(global, output),
+            Self::Verify(verb) => verb.run(output),
+        }
+    }
+}
+
+fn proven_json(proven: &Proven) -> Value {
+    let body = proven.transaction.body();
+    let reason = match proven.outcome {
+        Outcome::Applied => None,
+        Outcome::Failed(reason) => Some(reason),
+    };
+    let json = json!({
+        "id": proven.transaction.id().to_string(),
+        "status": if reason.is_none() { "applied" } else { "failed" },
+        "reason": reason.map(Reason::code),
+        "failed_operation": describe::failed_operation(proven.outcome).map(|index| index.to_string()),
+        "last_word": reason.is_none_or(Reason::is_last_word),
+        "height": proven.version.height.to_string(),
+        "position": proven.version.position.to_string(),
+        "sender": body.sender.to_string(),
+        "operations": operations_json(&body.operations),
+        "memo": bytes_json(&body.memo),
+    });
+    with(json, certification::fields(&proven.certified))
+}
+
+fn operation_text(operation: &Operation) -> String {
+    match operation {
+        Operation::Put { namespace, key, value } => {
+            format!("in {namespace}, set {} to {}", in_line(key), in_line(value))
+        }
+        Operation::Delete { namespace, key } => format!("in {namespace}, delete {}", in_line(key)),
+        Operation::Require {
+            namespace,
+            key,
+            condition,
+        } => {
+            let wanted = match condition {
+                Condition::Absent => "is absent".to_owned(),
+                Condition::Present => "is present".to_owned(),
+                Condition::Version(version) => format!("has version {}.{}", version.height, version.position),
+                Condition::Value(value) => format!("is {}", in_line(value)),
+            };
+            format!("in {namespace}, only if {} {wanted}", in_line(key))
+        }
+    }
+}
+
+fn proven_text(proven: &Proven) -> String {
+    let body = proven.transaction.body();
+    let mut text = format!("proven        {proven}\nsender        {}", body.sender);
+    for operation in &body.operations {
+        text.push_str(&format!("\noperation     {}", operation_text(operation)));
+    }
+    text + &certification::lines(&proven.certified)
+}

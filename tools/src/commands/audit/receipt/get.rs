@@ -1,0 +1,100 @@
+//! Keeps `receipt get`: asks for a receipt until there is one, checks it, and writes it into a file.
+//!
+//! Invariant: what is written was verified here, with the genesis that the command line names: no node is believed.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::{Height, TransactionId};
+use quipu_ledger::receipt::{Proven, Receipt};
+use quipu_node::client_protocol::{Answer, Call};
+use serde_json::json;
+
+use super::{proven_json, proven_text};
+use crate::cli::{Global, Identity};
+use crate::error::{Exit, Failure};
+use crate::output::Output;
+use crate::output::format::{read_block_name, read_duration, with};
+use crate::rpc::certification;
+use crate::rpc::certification::Verdict;
+use crate::session::{READ_TIMEOUT, Session, unexpected};
+
+/// Fetch the receipt of a transaction and write it to a file.
+#[derive(Args, Debug)]
+pub(crate) struct Get {
+    /// The transaction's id.
+    id: Hash,
+    /// The output file (default: ID.receipt in the current directory).
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    /// Use the newest certificate instead of the first that covers the transaction.
+    #[arg(long)]
+    newest: bool,
+    /// Require a certified block that is at most this old, for verifiers that use --max-age. Implies --newest. A quiet
+    /// network is asked for a fresh block.
+    #[arg(long, value_name = "TIME", value_parser = read_duration)]
+    max_age: Option<Duration>,
+    /// Prove the voter set starting from this trusted block. Verifiers must pass the same block with --trust.
+    #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name)]
+    trust: Option<(Height, Hash)>,
+    #[command(flatten)]
+    identity: Identity,
+}
+
+impl Get {
+    pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        let session = Session::open(global, &self.identity)?;
+        session.expect_certificates()?;
+        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
+        let fetch = async |wait| self.verify(&session, self.ask(&session, wait).await?);
+        let (proven, bytes) = session
+            .run(certification::fetch_fresh(&session, self.max_age, wait, fetch))?
+            .map_err(|fault| certification::refused("what the node sent", "receipt", &fault))?;
+        let path = self
+            .out
+            .clone()
+            .unwrap_or_else(|| format!("{}.receipt", self.id).into());
+        std::fs::write(&path, &bytes).map_err(|error| Failure::file(&path, "write", &error))?;
+        let (file, length) = (path.display().to_string(), bytes.len());
+        let json = with(
+            proven_json(&proven),
+            [("file", json!(file)), ("bytes", json!(length.to_string()))],
+        );
+        let text = format!("receipt       {file}, {length} bytes\n{}", proven_text(&proven));
+        output.done(&json, text, format!("the receipt was written to {file}"))
+    }
+
+    fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<Verdict<(Proven, Vec<u8>)>, Failure> {
+        let receipt = Receipt::decode(&bytes).map_err(|error| {
+            Failure::general(
+                "protocol",
+                format!("the node sent something that is no receipt: {error}"),
+            )
+        })?;
+        let verdict = receipt.verify(
+            &session.genesis.block(),
+            &certification::demands(self.trust, self.max_age),
+        );
+        Ok(verdict.map(|proven| (proven, bytes)).map_err(Into::into))
+    }
+
+    async fn ask(&self, session: &Session, wait: Duration) -> Result<Vec<u8>, Failure> {
+        let id = TransactionId(self.id);
+        let call = Call::Prove {
+            id,
+            newest: self.newest || self.max_age.is_some(),
+            since: self.trust.map(|(height, _)| height),
+        };
+        match certification::ask(session, call, wait, &format!("transaction {id}")).await? {
+            Answer::Proof { receipt } => Ok(receipt.into_vec()),
+            Answer::NotFound { height } => {
+                let text = format!("transaction {id} is in no block up to {height}");
+                Err(Failure::new(Exit::NotFound, "not_found", text)
+                    .hint("`quipu tx show` tells whether it may still come"))
+            }
+            other => Err(unexpected(&other)),
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Keeps `receipt verify`: a receipt from a file against a genesis, without any network.
+//!
+//! Invariant: exit 0 only where everything was proven that was demanded. The clock of this machine decides nothing but
+//! `--max-age`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use quipu_crypto::hash::Hash;
+use quipu_ledger::limits::MAX_RECEIPT_BYTES;
+use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::receipt::{Proven, Receipt};
+use quipu_ledger::result::Outcome;
+use serde_json::json;
+
+use super::{proven_json, proven_text};
+use crate::commands::data::tx::{describe, input};
+use crate::error::{Exit, Failure};
+use crate::output::Output;
+use crate::output::format::{bytes_json, with};
+use crate::rpc::certification::{Demanded, refused};
+use crate::session::offline::Offline;
+
+/// Verify a receipt using only the genesis, and show what it proves and who signed it.
+///
+/// A failed transaction also has a valid receipt. To require that the transaction took effect, pass --applied.
+#[derive(Args, Debug)]
+pub(crate) struct Verify {
+    /// Require that the transaction took effect. Exits with 3 if it failed.
+    #[arg(long)]
+    applied: bool,
+    /// Require that the receipt is for this transaction. Exits with 3 if it is for another one.
+    #[arg(long, value_name = "ID")]
+    id: Option<Hash>,
+    /// Require that the transaction took effect and stored the hash of this file, as `tx put --hash-file` does. Exits
+    /// with 3 otherwise. `-` is standard input.
+    #[arg(long = "file", value_name = "FILE")]
+    document: Option<PathBuf>,
+    #[command(flatten)]
+    offline: Offline,
+    #[command(flatten)]
+    demanded: Demanded,
+}
+
+impl Verify {
+    pub(super) fn run(&self, output: Output) -> Result<(), Failure> {
+        let (bytes, genesis) = self.offline.read(MAX_RECEIPT_BYTES)?;
+        let from = self.offline.name();
+        let receipt = Receipt::decode(&bytes).map_err(|error| {
+            let text = format!("{from}: not a receipt: {error}");
+            Failure::new(Exit::Verification, "false_receipt", text)
+                .hint("do not rely on it; get it again with `quipu receipt get`")
+        })?;
+        let proven = receipt
+            .verify(&genesis, &self.demanded.demands())
+            .map_err(|fault| refused(&from, "receipt", &fault.into()))?;
+        self.demand(&proven)
+            .map_err(|(code, why)| Failure::new(Exit::Verification, code, format!("{from}: {why}")))?;
+        let (json, text) = (proven_json(&proven), proven_text(&proven));
+        match &self.document {
+            None => output.data(&json, text),
+            Some(path) => {
+                let (hash, namespace, key) = find_hash(&proven, path)?;
+                let name = input::name(path);
+                let found = json!({"file": name, "hash": hash, "namespace": namespace, "key": bytes_json(key)});
+                let key = describe::quoted(key);
+                let text =
+                    format!("{text}\nfile          {name} has the hash that is stored under {key} in {namespace}");
+                output.data(&with(json, [("matched", found)]), text)
+            }
+        }
+    }
+
+    /// Whether a true receipt is of the transaction and the outcome that were asked for.
+    fn demand(&self, proven: &Proven) -> Result<(), (&'static str, String)> {
+        let id = proven.transaction.id();
+        if self.id.is_some_and(|wanted| wanted != id.0) {
+            return Err((
+                "another_transaction",
+                format!("the receipt is true, but of transaction {id}"),
+            ));
+        }
+        match proven.outcome {
+            Outcome::Failed(reason) if self.applied || self.document.is_some() => {
+                let why = format!("the receipt is true, but transaction {id} had no effect: {reason}");
+                Err(("not_applied", why))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the hash of the file, and the namespace and key under which the transaction stored it. Only the last write
+/// of each key counts: a value that the same transaction overwrote or deleted was never in the state.
+fn find_hash<'p>(proven: &'p Proven, path: &Path) -> Result<(String, &'p Namespace, &'p [u8]), Failure> {
+    let hash = input::hash(path)?;
+    let writes = proven.transaction.body().operations.iter().filter(|it| it.writes());
+    let last_writes: BTreeMap<_, _> = writes.map(|write| ((write.namespace(), write.key()), write)).collect();
+    let stores_hash = |write: &Operation| matches!(write, Operation::Put { value, .. } if value == hash.as_bytes());
+    match last_writes.into_iter().find(|(_, write)| stores_hash(write)) {
+        Some(((namespace, key), _)) => Ok((hash, namespace, key)),
+        None => {
+            let (name, id) = (input::name(path), proven.transaction.id());
+            let text = format!("{name}: its hash is {hash}, which transaction {id} did not store");
+            Err(Failure::new(Exit::Verification, "another_file", text)
+                .hint("the file was changed, or the receipt is for another file; omit --file to see what it proves"))
+        }
+    }
+}

@@ -1,0 +1,401 @@
+//! Keeps `verify`: the whole check of a stopped node's data, a copy of them or an export, offline, read only; or of the
+//! chain that a running node shows; and the comparison with another one.
+//!
+//! Invariant: exit 0 only where nothing was found; what was verified, and up to where, is always told.
+
+mod compare;
+mod remote;
+mod source;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, ValueEnum};
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::Height;
+use quipu_ledger::block::Block;
+use quipu_ledger::export::{self, ExportError};
+use quipu_ledger::verify::{self, Finding, Level, Report, Step, VerifyError, VerifyOptions};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::{Value, json};
+
+use self::compare::Compared;
+use self::source::{Asker, Place};
+use crate::cli::{Global, Identity};
+use crate::error::{ENVIRONMENT_HINT, Exit, Failure};
+use crate::output::Output;
+use crate::output::format::{read_block_name, with};
+use crate::output::progress::Progress;
+use crate::rpc::recoveries;
+use crate::session::{CLIENT_KEY_FILE, READ_TIMEOUT, no_key, passphrase, read_genesis};
+
+/// Verify a stopped node, a copy or an export offline, verify a running node's chain, or compare two of these.
+#[derive(Args, Debug)]
+pub(crate) struct Verify {
+    /// A node's directory, its data directory, a copy of it, or an export; or a running node: its name in the genesis,
+    /// or KEY@HOST:PORT.
+    #[arg(value_name = "DIR|FILE|NODE")]
+    copy: String,
+    #[command(flatten)]
+    check: Check,
+    /// A second source to compare with, up to the height that both have. Reports where the chains diverge and which
+    /// nodes signed both.
+    #[arg(long = "against", value_name = "DIR|FILE|NODE")]
+    other: Option<String>,
+    /// Directory to write evidence to if a node has misbehaved. Anyone with the genesis can verify the evidence.
+    #[arg(long, value_name = "DIR")]
+    evidence: Option<PathBuf>,
+    #[command(flatten)]
+    identity: Identity,
+}
+
+/// Verification options for every kind of copy.
+#[derive(Args, Debug)]
+pub(crate) struct Check {
+    #[command(flatten)]
+    against: Against,
+    /// How thoroughly to verify. Each level includes the checks of the previous ones and takes longer.
+    #[arg(long, value_enum, default_value_t = Depth::Replay)]
+    level: Depth,
+    /// Working directory for the replay; an interrupted verification resumes from it. Its contents are trusted, so make
+    /// sure that other users cannot write to it, and remove it when you no longer need it.
+    #[arg(long, value_name = "DIR")]
+    scratch: Option<PathBuf>,
+    /// Accept a copy that lacks old blocks because its node has pruned them or not yet fetched them. This proves less;
+    /// the report lists what was not checked.
+    #[arg(long)]
+    partial: bool,
+    /// Fail if there are transactions above the newest certificate; only their block's proposer has signed them so far.
+    #[arg(long)]
+    certified: bool,
+}
+
+/// The trusted data that the blocks are verified against, whatever their source.
+#[derive(Args, Debug)]
+pub(crate) struct Against {
+    /// The genesis file, from a trusted source.
+    #[arg(long, value_name = "FILE")]
+    genesis: PathBuf,
+    /// A block that the copy must contain. Detects a copy that is valid but truncated.
+    #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name)]
+    expect: Option<(Height, Hash)>,
+    /// Stop after this many findings.
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    max_findings: usize,
+}
+
+impl Verify {
+    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        let genesis = read_genesis(&self.check.against.genesis)?;
+        let asker = || self.asker(global);
+        let place = Place::find(&self.copy, &genesis)?;
+        if let (Place::Export(file), Some(_)) = (&place, &self.other)
+            && !file.is_file()
+        {
+            let text = format!("{} can be read only once, and a comparison reads twice", file.display());
+            return Err(Failure::usage(text).hint("write it into a file first"));
+        }
+        if let Some(dir) = &self.evidence {
+            std::fs::create_dir_all(dir).map_err(|error| Failure::file(dir, "make", &error))?;
+        }
+        // First, for it is soon done, and may fail.
+        let other = self.other.as_deref().map(|other| Place::find(other, &genesis));
+        let other = other.transpose()?;
+        let compared = other.map(|other| compare::compare(&place, &other, &asker, &genesis.block(), output));
+        let compared = compared.transpose()?;
+        let report = self.check.verify(output, |genesis, options, progress| match &place {
+            Place::Copy(dir) => Ok(verify::run(dir, genesis, options, progress)?),
+            Place::Export(file) => Ok(export::verify(open_export(file)?, genesis, options, progress)?),
+            Place::Node(_) => place.read(genesis, &asker, options.level, |blocks| {
+                Ok(verify::run_source(blocks, genesis, options, progress)?)
+            }),
+        })?;
+        let (json, text) = (report_json(&report), report_text(&report));
+        let Some(compared) = compared else {
+            output.data(&json, text)?;
+            return self.check.verdict(&report);
+        };
+        let compared = Compared::of(compared, &report, &genesis.block(), self.evidence.as_deref())?;
+        output.data(
+            &with(json, [("against", compared.json())]),
+            text + &compared.text(&report),
+        )?;
+        self.check.verdict(&report)?;
+        compared.verdict()
+    }
+
+    /// Who asks nodes: the key that is given, or that of the development network which the genesis is of.
+    fn asker(&self, global: &Global) -> Result<Asker, Failure> {
+        let given = self.identity.key.clone().filter(|path| !path.as_os_str().is_empty());
+        let own = self.check.against.genesis.with_file_name(CLIENT_KEY_FILE);
+        let key = given.or_else(|| own.is_file().then_some(own)).ok_or_else(no_key)?;
+        Ok(Asker {
+            key: passphrase::open(&key)?,
+            contacts: global.contacts(),
+            wait: global.timeout.unwrap_or(READ_TIMEOUT),
+        })
+    }
+}
+
+/// [`Level`], as the command line has it.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Depth {
+    /// Check the sequence of blocks, the leader elections and the majority's signatures; read no transactions.
+    Headers,
+    /// Also check every transaction and its signature, without executing it.
+    Bodies,
+    /// Also re-execute all transactions and compare results, state, history and indexes.
+    Replay,
+}
+
+impl From<Depth> for Level {
+    fn from(depth: Depth) -> Self {
+        match depth {
+            Depth::Headers => Self::Headers,
+            Depth::Bodies => Self::Bodies,
+            Depth::Replay => Self::Replay,
+        }
+    }
+}
+
+/// An export and its length; that of a pipe is not known.
+pub(crate) fn open_export(path: &Path) -> Result<(File, u64), VerifyError> {
+    let open = || {
+        let file = File::open(path)?;
+        let length = file.metadata()?.len();
+        Ok((file, length))
+    };
+    open().map_err(|error| VerifyError::Export(ExportError::Input(error)))
+}
+
+/// How a kind of copy is verified.
+type Verifier = fn(&Path, &Block, VerifyOptions, &mut dyn FnMut(verify::Progress)) -> Result<Report, VerifyError>;
+
+impl Check {
+    /// Verifies the copy at `path`, and tells what was found.
+    pub(crate) fn run(&self, path: &Path, verifier: Verifier, output: Output) -> Result<(), Failure> {
+        let report = self.verify(output, |genesis, options, progress| {
+            verifier(path, genesis, options, progress)
+        })?;
+        output.data(&report_json(&report), report_text(&report))?;
+        self.verdict(&report)
+    }
+
+    /// The failure that the findings are, or that less was proven than was asked for.
+    fn verdict(&self, report: &Report) -> Result<(), Failure> {
+        verdict(report)?;
+        if report.partial && !self.partial {
+            let text = "the copy lacks blocks that a whole verification needs, so it proves only a part";
+            return Err(Failure::new(Exit::Verification, "partial", text)
+                .hint("verify another node's copy; or take what this one proves, with --partial"));
+        }
+        if report.on_trust > 0 && self.certified {
+            let text = format!(
+                "{} blocks with transactions are not certified: only who proposed them has signed for them",
+                report.on_trust
+            );
+            return Err(Failure::new(Exit::Verification, "not_certified", text)
+                .hint("take a later copy; or compare with other organisations, by --against or --expect"));
+        }
+        Ok(())
+    }
+
+    fn verify<E: Into<Failure>>(
+        &self,
+        output: Output,
+        verifier: impl FnOnce(&Block, VerifyOptions, &mut dyn FnMut(verify::Progress)) -> Result<Report, E>,
+    ) -> Result<Report, Failure> {
+        let options = VerifyOptions {
+            level: self.level.into(),
+            scratch: self.scratch.clone(),
+            ..self.against.options()
+        };
+        self.against
+            .verify(output, |genesis, progress| verifier(genesis, options, progress))
+    }
+}
+
+impl Against {
+    /// The whole verification.
+    pub(crate) fn options(&self) -> VerifyOptions {
+        VerifyOptions {
+            expect: self.expect,
+            max_findings: self.max_findings.max(1),
+            ..VerifyOptions::default()
+        }
+    }
+
+    /// Verifies whatever `verifier` reads, and shows how far it is.
+    pub(crate) fn verify<E: Into<Failure>>(
+        &self,
+        output: Output,
+        verifier: impl FnOnce(&Block, &mut dyn FnMut(verify::Progress)) -> Result<Report, E>,
+    ) -> Result<Report, Failure> {
+        let genesis = read_genesis(&self.genesis)?;
+        watched(output, |progress| verifier(&genesis.block(), progress)).map_err(E::into)
+    }
+}
+
+/// Shows how far `work` is.
+pub(crate) fn watched<T>(output: Output, work: impl FnOnce(&mut dyn FnMut(verify::Progress)) -> T) -> T {
+    raise_open_file_limit();
+    let shown = Progress::new(output, "blocks", 0);
+    work(&mut |progress| {
+        shown.message(match progress.step {
+            Step::Blocks => "blocks",
+            Step::Records => "records",
+            Step::Files => "bytes",
+        });
+        shown.set(progress.done, progress.total);
+    })
+}
+
+/// Raises the soft limit on open files to the hard limit. A store that no node has compacted yet is verified faster
+/// with more of them; verification also works if this fails.
+fn raise_open_file_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let current = maximum;
+    let _optional = setrlimit(Resource::Nofile, Rlimit { current, maximum });
+}
+
+impl From<VerifyError> for Failure {
+    fn from(error: VerifyError) -> Self {
+        let (code, hint) = match &error {
+            VerifyError::Export(ExportError::Input(_)) => ("file", "verify as a user who may read the export"),
+            VerifyError::Export(_) => {
+                return Self::new(Exit::Verification, "not_an_export", error)
+                    .hint("`quipu export` writes one; of a node, give the directory");
+            }
+            VerifyError::NoStore { .. } => ("no_store", "give the directory of a stopped node, or a copy of it"),
+            VerifyError::Forbidden { reason, .. } if !reason.contains("Permission denied") => {
+                return Self::environment(error);
+            }
+            VerifyError::Forbidden { .. } => (
+                "forbidden",
+                "verify as a user who may read all files of the copy, as the node's own",
+            ),
+            VerifyError::InUse { .. } => (
+                "in_use",
+                "stop the node, or verify a copy that was made while it was stopped",
+            ),
+            VerifyError::Format { .. } => ("format", "use the quipu that came with the node"),
+            VerifyError::Backup(_) => ("file", ENVIRONMENT_HINT),
+            VerifyError::Genesis(_) => ("genesis", "give the genesis file of this network"),
+            VerifyError::Changed(_) => (
+                "changed",
+                "see that nothing writes into the copy, and verify it again; then look at the disk and the memory",
+            ),
+            VerifyError::Scratch(reason) if reason.contains("Too many open files") => ("scratch", ENVIRONMENT_HINT),
+            VerifyError::Scratch(_) => (
+                "scratch",
+                "verification needs room for a second state; name a directory on another disk with --scratch",
+            ),
+            VerifyError::OtherScratch { .. } => (
+                "other_scratch",
+                "each copy needs a scratch directory of its own, if it is to go on after an interruption",
+            ),
+        };
+        Self::general(code, error).hint(hint)
+    }
+}
+
+/// The failure that the findings are.
+pub(crate) fn verdict(report: &Report) -> Result<(), Failure> {
+    let Some(first) = report.findings.first() else {
+        return Ok(());
+    };
+    let count = report.findings.len();
+    let text = format!("verification failed: {count} found, the first: {first}");
+    Err(Failure::new(Exit::Verification, "verification_failed", text)
+        .hint("do not rely on this copy; take one from another organisation's node and compare"))
+}
+
+/// What was found out, for programs.
+pub(crate) fn report_json(report: &Report) -> Value {
+    json!({
+        "ok": report.ok(),
+        "level": report.level.name(),
+        "resumed": report.resumed.to_string(),
+        "height": report.height.to_string(),
+        "transactions": report.transactions.to_string(),
+        "tip": report.tip.to_string(),
+        "executed": report.executed.to_string(),
+        "not_executed": report.not_executed().to_string(),
+        "committed": report.committed.to_string(),
+        "certified": report.certified.map(|height| height.to_string()),
+        "recoveries": recoveries::to_json(&report.recoveries),
+        "not_certified": report.not_certified().to_string(),
+        "not_committed": report.not_committed().to_string(),
+        "on_trust": report.on_trust.to_string(),
+        "partial": report.partial,
+        "unchecked": report.unchecked,
+        "findings": report.findings.iter().map(finding_json).collect::<Vec<_>>(),
+    })
+}
+
+fn finding_json(finding: &Finding) -> Value {
+    let json = json!({"kind": finding.kind, "detail": finding.detail});
+    match &finding.place {
+        verify::Place::Height(height) => with(json, [("height", json!(height.to_string()))]),
+        verify::Place::Key(key) => with(json, [("key", json!(key))]),
+        verify::Place::File(name) => with(json, [("file", json!(name))]),
+        verify::Place::Copy => json,
+    }
+}
+
+/// What was found out, for people.
+pub(crate) fn report_text(report: &Report) -> String {
+    let certified = report
+        .certified
+        .map_or_else(|| "none".to_owned(), |height| height.to_string());
+    let mut text = format!(
+        "verified      {}\ntip           {} {}\ntransactions  {}\nexecuted      {}\ncertified     {certified} \
+         ({} blocks not certified)",
+        match report.ok() {
+            true if report.partial => "in part",
+            true => "ok",
+            false => "NOT OK",
+        },
+        report.height,
+        report.tip,
+        report.transactions,
+        report.executed,
+        report.not_certified(),
+    );
+    if report.on_trust > 0 {
+        text.push_str(&format!(
+            "\non trust      {} of these have transactions, and only their proposers have signed for them yet",
+            report.on_trust
+        ));
+    }
+    text.push_str(&recoveries::lines(&report.recoveries));
+    if report.level != Level::Replay {
+        text.push_str(&format!("\nlevel         {}", report.level.name()));
+    }
+    if report.resumed > Height::ZERO {
+        text.push_str(&format!(
+            "\nresumed       up to block {} an earlier verification had checked it",
+            report.resumed
+        ));
+    }
+    if report.level == Level::Replay && report.not_executed() > 0 {
+        text.push_str(&format!(
+            "\nstate         checked up to block {}; the {} blocks above it are checked as chain only",
+            report.executed,
+            report.not_executed(),
+        ));
+    }
+    if report.not_committed() > 0 {
+        let open = report.not_committed();
+        text.push_str(&format!(
+            "\nnot final     the last {open} blocks are not known here to be committed"
+        ));
+    }
+    for open in &report.unchecked {
+        text.push_str(&format!("\nnot checked   {open}"));
+    }
+    for finding in &report.findings {
+        text.push_str(&format!("\nfinding       [{}] {finding}", finding.kind));
+    }
+    text
+}

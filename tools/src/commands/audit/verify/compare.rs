@@ -1,0 +1,251 @@
+//! Keeps `verify --against`: what came of comparing with another copy or a node, in words and JSON, and the evidence.
+//!
+//! Invariants: whoever is named has signed both ways, and the evidence shows it to everybody; that a chain goes on
+//! further, or had blocks that never became final, is no finding. Leaves the comparison to `quipu_ledger::verify`.
+
+use std::path::{Path, PathBuf};
+
+use quipu_ledger::block::Block;
+use quipu_ledger::evidence::Guilty;
+use quipu_ledger::verify::{self, Comparison, Finding, First, Level, Report, VerifyOptions};
+use serde_json::{Value, json};
+
+use super::source::{Asker, Place};
+use super::{finding_json, watched};
+use crate::error::{Exit, Failure};
+use crate::output::Output;
+use crate::output::format::time_text;
+
+/// Two chains beside each other.
+pub(super) struct Pair<'p> {
+    ours: &'p Place,
+    /// What the other one is called.
+    name: String,
+    /// The other one by itself, by its headers.
+    report: Report,
+    comparison: Comparison,
+}
+
+/// What was found out about another chain.
+pub(super) struct Compared {
+    name: String,
+    report: Report,
+    comparison: Comparison,
+    /// Both chains have final blocks above the last common one.
+    conflict: Option<Finding>,
+    liars: Vec<Liar>,
+}
+
+/// A node that has signed both ways.
+struct Liar {
+    guilty: Guilty,
+    /// Where the evidence lies, if it was wanted.
+    file: Option<PathBuf>,
+}
+
+/// Reads two chains together, and verifies the other one by its headers.
+pub(super) fn compare<'p>(
+    ours: &'p Place,
+    other: &Place,
+    asker: &dyn Fn() -> Result<Asker, Failure>,
+    genesis: &Block,
+    output: Output,
+) -> Result<Pair<'p>, Failure> {
+    let level = Level::Headers;
+    let options = VerifyOptions {
+        level,
+        ..VerifyOptions::default()
+    };
+    let (report, comparison) = ours.read(genesis, asker, level, |one| {
+        other.read(genesis, asker, level, |theirs| {
+            Ok(watched(output, |progress| {
+                verify::compare(one, theirs, genesis, options, progress)
+            })?)
+        })
+    })?;
+    Ok(Pair {
+        ours,
+        name: other.to_string(),
+        report,
+        comparison,
+    })
+}
+
+impl Liar {
+    /// Those whose lies are proven to whoever has the genesis; the copy in `dir` may have to show whose key it was.
+    fn of(
+        comparison: &Comparison,
+        genesis: &Block,
+        dir: Option<&Path>,
+        evidence: Option<&Path>,
+    ) -> Result<Vec<Self>, Failure> {
+        let mut liars: Vec<Self> = Vec::new();
+        for lie in &comparison.lies {
+            let Some((proof, guilty)) = verify::prove(lie, genesis, dir) else {
+                continue;
+            };
+            let name = format!("evidence-{}-{}", guilty.slot, guilty.said.code());
+            let file = evidence.map(|into| into.join(name));
+            // One for each kind of lie: the first says enough.
+            if liars.iter().any(|known| known.is_of(&guilty)) {
+                continue;
+            }
+            if let Some(file) = &file {
+                std::fs::write(file, proof.encode()).map_err(|error| Failure::file(file, "write", &error))?;
+            }
+            liars.push(Self { guilty, file });
+        }
+        Ok(liars)
+    }
+
+    fn is_of(&self, other: &Guilty) -> bool {
+        (self.guilty.slot, self.guilty.said.code()) == (other.slot, other.said.code())
+    }
+
+    fn json(&self) -> Value {
+        json!({
+            "slot": self.guilty.slot.to_string(),
+            "node": self.guilty.node.node,
+            "organisation": self.guilty.node.organisation,
+            "lie": self.guilty.said.code(),
+            "words": self.guilty.to_string(),
+            "evidence": self.file.as_ref().map(|file| file.display().to_string()),
+        })
+    }
+}
+
+impl Compared {
+    /// What follows, now that ours is verified as well; evidence goes into the directory `evidence`.
+    pub(super) fn of(pair: Pair<'_>, ours: &Report, genesis: &Block, evidence: Option<&Path>) -> Result<Self, Failure> {
+        let Pair {
+            name,
+            report,
+            comparison,
+            ..
+        } = pair;
+        let dir = match pair.ours {
+            Place::Copy(dir) => Some(dir.as_path()),
+            Place::Export(_) | Place::Node(_) => None,
+        };
+        Ok(Self {
+            name,
+            conflict: comparison.conflict(ours, &report),
+            liars: Liar::of(&comparison, genesis, dir, evidence)?,
+            report,
+            comparison,
+        })
+    }
+
+    /// The failure that the first thing is which is wrong: between the two, or with the other one.
+    pub(super) fn verdict(&self) -> Result<(), Failure> {
+        let (finding, hint) = match (&self.conflict, self.report.findings.first()) {
+            (Some(finding), _) => (
+                finding,
+                "one of the two histories is false: ask the other organisations for theirs",
+            ),
+            (None, Some(finding)) => (finding, "that is no word against this copy: compare with another one"),
+            (None, None) => return self.liars.first().map_or(Ok(()), |liar| Err(self.lied(liar))),
+        };
+        let text = format!("comparing with {} failed: {finding}", self.name);
+        Err(Failure::new(Exit::Verification, "verification_failed", text).hint(hint))
+    }
+
+    /// That somebody has signed two histories is worth an alarm, whichever of them is the true one.
+    fn lied(&self, Liar { guilty, .. }: &Liar) -> Failure {
+        let text = format!("comparing with {} has shown a lie: {guilty}", self.name);
+        Failure::new(Exit::Verification, "lie", text)
+            .hint("the evidence convinces whoever has the genesis: give it to the other organisations")
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let side = |first: &Option<First>| {
+            first.map(|first| {
+                json!({
+                    "height": first.id.height.to_string(),
+                    "term": first.id.term.to_string(),
+                    "hash": first.id.hash.to_string(),
+                    "proposer": first.proposer.to_string(),
+                    "time": time_text(first.time),
+                })
+            })
+        };
+        let findings = self.conflict.iter().chain(&self.report.findings);
+        json!({
+            "name": self.name,
+            "relation": self.relation(),
+            "common": self.comparison.common.map(|height| height.to_string()),
+            "here": side(&self.comparison.ours),
+            "there": side(&self.comparison.theirs),
+            "height": self.report.height.to_string(),
+            "tip": self.report.tip.to_string(),
+            "certified": self.report.certified.map(|height| height.to_string()),
+            "liars": self.liars.iter().map(Liar::json).collect::<Vec<_>>(),
+            "findings": findings.map(finding_json).collect::<Vec<_>>(),
+        })
+    }
+
+    /// How this chain stands to the other one.
+    const fn relation(&self) -> &'static str {
+        match (&self.comparison.ours, &self.comparison.theirs) {
+            (None, None) => "same",
+            (None, Some(_)) => "shorter",
+            (Some(_), None) => "longer",
+            (Some(_), Some(_)) => "fork",
+        }
+    }
+
+    /// For people, below the report on this chain, which is `ours`.
+    pub(super) fn text(&self, ours: &Report) -> String {
+        let Comparison {
+            common,
+            ours: here,
+            theirs: there,
+            ..
+        } = &self.comparison;
+        let common = common.map_or_else(
+            || "no block".to_owned(),
+            |height| format!("the same up to block {height}"),
+        );
+        let what = match (here, there) {
+            (None, None) => format!("{common}, where both end"),
+            (None, Some(_)) => format!(
+                "{common}, where this one ends; it goes on up to block {}",
+                self.report.height
+            ),
+            (Some(_), None) => format!("{common}, where it ends"),
+            (Some(first), Some(_)) => format!("{common}, ANOTHER CHAIN from block {} on", first.id.height),
+        };
+        let mut text = format!("\nagainst       {}: {what}", self.name);
+        if let (Some(here), Some(there)) = (here, there) {
+            text.push_str(&format!("\n  here        {}", side(here, ours)));
+            text.push_str(&format!("\n  there       {}", side(there, &self.report)));
+        }
+        for Liar { guilty, file } in &self.liars {
+            text.push_str(&format!("\nproven        {guilty}"));
+            let file = file.as_ref().map(|file| file.display().to_string());
+            let evidence = file.unwrap_or_else(|| "not written: name a directory with --evidence".to_owned());
+            text.push_str(&format!("\nevidence      {evidence}"));
+        }
+        for finding in self.conflict.iter().chain(&self.report.findings) {
+            text.push_str(&format!("\nfinding       [{}] {}: {finding}", finding.kind, self.name));
+        }
+        text
+    }
+}
+
+/// The first block of one side of a fork, and how much of that side is final.
+fn side(first: &First, report: &Report) -> String {
+    let First { id, proposer, time } = first;
+    let last = report.certified.max(Some(report.committed));
+    let last = last.filter(|last| *last >= id.height);
+    let how = match (last, report.certified) {
+        (Some(last), Some(certified)) if certified >= last => format!("certified up to block {last}"),
+        (Some(last), _) => format!("said to be final up to block {last}"),
+        (None, _) => "none of these blocks is known to be final".to_owned(),
+    };
+    let time = time_text(*time);
+    format!(
+        "block {} {} of term {}, proposed by node {proposer} at {time}; {how}",
+        id.height, id.hash, id.term
+    )
+}

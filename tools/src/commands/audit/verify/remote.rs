@@ -1,0 +1,228 @@
+//! Keeps how the chain of a running node is read: headers in long runs under a certificate, whole blocks where that is
+//! not enough.
+//!
+//! Invariants: it fetches while others verify, and is never more than some answers ahead, so memory does not grow with
+//! the chain; that the network fails is no finding about the node. Nothing that comes is believed here: verification
+//! judges all of it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use quipu_crypto::id::{Height, Slot};
+use quipu_ledger::block::Block;
+use quipu_ledger::snapshot::{HeaderLink, HeaderRun};
+use quipu_ledger::verify::{Finding, Level, Place, RawBlock, Source};
+use quipu_node::client::{Client, ClientSettings, Endpoint};
+use quipu_node::client_protocol::{Answer, Call, NodeStatus, Supply, SupplyCall};
+use tokio::runtime::Runtime;
+use tokio::sync::mpsc::{self, Receiver, Sender};
+
+use super::source::Asker;
+use crate::error::Failure;
+use crate::session::{known_network, runtime, unexpected};
+
+/// Blocks that are asked for at once.
+const AT_ONCE: u64 = 16;
+/// Answers that wait to be verified.
+const AHEAD: usize = 2;
+
+/// The chain of a node, at least up to the last block that it has executed when this is made.
+pub(super) struct Remote {
+    runtime: Runtime,
+    node: Node,
+    last: Height,
+    coming: Receiver<Result<Vec<RawBlock>, Failure>>,
+    here: VecDeque<RawBlock>,
+    failed: Option<Failure>,
+}
+
+/// Whom to ask.
+#[derive(Clone)]
+struct Node {
+    client: Client,
+    endpoint: Endpoint,
+    wait: Duration,
+}
+
+impl Remote {
+    /// Begins to fetch what verification at `level` looks at.
+    pub(super) fn open(endpoint: Endpoint, genesis: &Block, asker: &Asker, level: Level) -> Result<Self, Failure> {
+        let runtime = runtime()?;
+        // A contact has no slot, and keeps the key that the user gave. A node of the genesis may have rotated its key.
+        let client = if endpoint.slot == Slot::ZERO {
+            Client::new(vec![endpoint.clone()], &asker.key, ClientSettings::default())?
+        } else {
+            let network = known_network(genesis.clone(), &asker.contacts).only(&endpoint.name);
+            Client::for_network(network, &asker.key, ClientSettings::default())?
+        };
+        let node = Node {
+            client,
+            endpoint,
+            wait: asker.wait,
+        };
+        let last = runtime.block_on(node.status())?.executed.height;
+        let (send, coming) = mpsc::channel(AHEAD);
+        runtime.spawn(node.clone().fetch(last, level, send));
+        Ok(Self {
+            runtime,
+            node,
+            last,
+            coming,
+            here: VecDeque::new(),
+            failed: None,
+        })
+    }
+
+    /// Takes leave of the node. Fails where not all that was asked for has come.
+    pub(super) fn close(self) -> Result<(), Failure> {
+        self.runtime.block_on(self.node.client.close());
+        self.runtime.shutdown_background();
+        self.failed.map_or(Ok(()), Err)
+    }
+}
+
+impl Source for Remote {
+    fn read(&mut self, height: Height) -> Result<Option<RawBlock>, Finding> {
+        while self.here.is_empty() {
+            match self.coming.blocking_recv() {
+                Some(Ok(blocks)) => self.here.extend(blocks),
+                Some(Err(failure)) => {
+                    let detail = failure.message.clone();
+                    self.failed = Some(failure);
+                    return Err(Finding {
+                        place: Place::Height(height),
+                        kind: "unavailable",
+                        detail,
+                    });
+                }
+                None => return Ok(None),
+            }
+        }
+        Ok(self.here.pop_front())
+    }
+
+    fn count(&self) -> u64 {
+        self.last.next().get()
+    }
+
+    /// Nodes execute what is committed, and nothing else.
+    fn committed(&self) -> Height {
+        self.last
+    }
+
+    fn beyond(&mut self, end: Height) -> Vec<Finding> {
+        let lacks = end <= self.last && self.failed.is_none();
+        let finding = lacks.then(|| Finding {
+            place: Place::Height(end),
+            kind: "truncated",
+            detail: format!(
+                "the node does not hand it over, but says that it has executed block {}",
+                self.last
+            ),
+        });
+        finding.into_iter().collect()
+    }
+}
+
+impl Node {
+    async fn call(&self, call: Call) -> Result<Answer, Failure> {
+        match self.client.call_node(self.endpoint.slot, call, self.wait).await? {
+            Answer::Unavailable(unavailable) => Err(unavailable.into()),
+            answer => Ok(answer),
+        }
+    }
+
+    async fn status(&self) -> Result<NodeStatus, Failure> {
+        match self.call(Call::Status).await? {
+            Answer::Status(status) => Ok(*status),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Sends all blocks up to `last`, in order, until nobody wants them any more.
+    async fn fetch(self, last: Height, level: Level, send: Sender<Result<Vec<RawBlock>, Failure>>) {
+        let mut next = Height::ZERO;
+        let mut certified = level == Level::Headers;
+        while next <= last {
+            let run = if certified {
+                self.headers(next).await
+            } else {
+                Ok(Vec::new())
+            };
+            let blocks = match run {
+                Ok(run) if run.is_empty() => {
+                    certified = false;
+                    self.blocks(next, last).await
+                }
+                run => run,
+            };
+            let count = blocks.as_ref().map_or(0, Vec::len);
+            next = next.plus(u64::try_from(count).unwrap_or(u64::MAX));
+            if send.send(blocks).await.is_err() || count == 0 {
+                return;
+            }
+        }
+    }
+
+    /// Headers up to one that a majority has signed for; none where it has for none of the next ones.
+    async fn headers(&self, first: Height) -> Result<Vec<RawBlock>, Failure> {
+        let run = match self.call(Call::Supply(SupplyCall::Headers { first })).await? {
+            Answer::Supply(Supply::Headers(run)) => run,
+            other => return Err(unexpected(&other)),
+        };
+        let Some(HeaderRun { links, certificate }) = run.map(|run| *run) else {
+            return Ok(Vec::new());
+        };
+        let mut blocks = Vec::with_capacity(links.len());
+        for (height, link) in (first.get()..).map(Height).zip(links) {
+            let link = bare(link);
+            // Who was elected, the votes in the block say: without them the certificate must do.
+            let opens = link.body.is_none() && !link.is_of_transactions();
+            let voted = if opens {
+                self.block(height).await.ok().flatten()
+            } else {
+                None
+            };
+            blocks.push(voted.unwrap_or(link));
+        }
+        if let Some(certified) = blocks.last_mut() {
+            certified.certificate = Some(certificate);
+        }
+        Ok(blocks)
+    }
+
+    async fn blocks(&self, first: Height, last: Height) -> Result<Vec<RawBlock>, Failure> {
+        let last = last.min(first.plus(AT_ONCE.saturating_sub(1)));
+        let ask = |height| {
+            let node = self.clone();
+            tokio::spawn(async move { node.block(Height(height)).await })
+        };
+        let asked: Vec<_> = (first.get()..=last.get()).map(ask).collect();
+        let mut blocks = Vec::with_capacity(asked.len());
+        for answer in asked {
+            let block = answer.await.map_err(|error| Failure::general("system", error))?;
+            blocks.extend(block?);
+        }
+        Ok(blocks)
+    }
+
+    async fn block(&self, height: Height) -> Result<Option<RawBlock>, Failure> {
+        let height = Some(height);
+        let bytes = match self.call(Call::Block { height }).await? {
+            Answer::Block { block, .. } => block,
+            other => return Err(unexpected(&other)),
+        };
+        let block = bytes.map(|bytes| RawBlock::decode(&bytes)).transpose();
+        block
+            .map_err(|error| Failure::general("protocol", format!("the node sent something that is no block: {error}")))
+    }
+}
+
+fn bare(link: HeaderLink) -> RawBlock {
+    RawBlock {
+        header: link.header,
+        signature: link.signature,
+        body: link.body.map(serde_bytes::ByteBuf::into_vec),
+        ..RawBlock::default()
+    }
+}

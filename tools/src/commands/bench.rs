@@ -1,0 +1,369 @@
+//! Keeps `bench`: a load generator beside the limits of the same machine, measured in the same run.
+//!
+//! Invariants: what can be signed before the clock starts is, and only executed transactions count as committed; in an
+//! open loop a latency begins when the step was due, not when it could be sent (no coordinated omission).
+
+mod accounts;
+mod baseline;
+mod calibration;
+mod html;
+mod keys;
+mod load;
+mod plot;
+mod presign;
+mod report;
+mod resources;
+mod schedule;
+mod stats;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use keys::{KeySpace, Keys};
+use load::Load;
+use presign::{MEMORY_MIB, Plan, Supply};
+use quipu_crypto::id::Slot;
+use quipu_ledger::membership::Membership;
+use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::transaction::SignedTransaction;
+use quipu_node::client_protocol::{Call, Consistency};
+use serde_json::Value;
+
+use crate::cli::{Global, Identity};
+use crate::commands::governance::reconfigure::InForce;
+use crate::error::Failure;
+use crate::output::Output;
+use crate::output::format::{read_namespace, with};
+use crate::rpc::signer::Signer;
+use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session, block_on};
+
+/// Steps that one client takes in a second at most: what is made ready for a run by time.
+const PER_CLIENT: u64 = 4_000;
+/// Steps that all clients together take in a second at most.
+const ALL_CLIENTS: u64 = 40_000;
+/// Most steps of one run.
+const MOST: u64 = 1_000_000_000;
+
+/// What the transactions do.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Workload {
+    /// Each transaction sets one key to --value-bytes random bytes.
+    #[default]
+    Put,
+    /// Each transaction reads two of --key-count accounts and moves 1 from one to the other, if neither has changed
+    /// since the read. Contention is high with few keys or a Zipf distribution. A conflicting transfer fails, is
+    /// counted under `requirement_failed`, and is not retried. Transfers are signed after the reads, within the
+    /// measured time. At the end, the balances are summed to check that the total is unchanged.
+    Transfer,
+    /// Reads and puts on --key-count preloaded keys; --reads sets the percentage of reads.
+    Mixed,
+}
+
+impl Workload {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Put => "put",
+            Self::Transfer => "transfer",
+            Self::Mixed => "mixed",
+        }
+    }
+}
+
+const MEASURED: &str = "\
+Latency: the time from sending a transaction (with --rate: from its scheduled time) until the node has executed it \
+and the response has arrived. For a transfer, this includes reading both accounts. Committed transactions were \
+executed and took effect; `failed` ones are in the chain but had no effect; `rejected` ones are in no block.
+
+Retries: in a closed loop, a request that a node was too busy to accept is retried after the delay that the node asks \
+for (counted as busy_answers); with --rate it is not retried and counts as rejected. A request without a response is \
+resent until its outcome is known (counted as resent), and its latency includes that time. After a busy response, the \
+client sends only slightly more than the node completes and answers the rest with busy itself; both kinds of busy \
+response are counted together.
+
+Baselines, measured just before the run: signature verifications and synced writes per second on this machine. All \
+transactions have one sender, which makes batch verification slightly cheaper than with many senders. The bare put is \
+the time that one thread per voting node takes for the messages, signature checks and synced writes that every put \
+requires, in sequence. Any latency that a single client sees beyond that is software overhead.
+
+Stolen time: how long the hypervisor kept the cores of the machine running this command from running during the \
+benchmark, summed over all cores. Requests in flight wait during that time, so even a little can determine the p99.
+
+Per process, from the first operation to the last response: CPU time, bytes written to disk, and memory. Per node: \
+the waiting time and processing time of each pipeline stage, accurate to within one eighth. Per-transaction figures \
+count executed transactions. Data that a store still buffers in memory is not counted as written, and data buffered \
+by an earlier run may be written during this one, so bytes written are meaningful only for long runs.
+
+Signing: transactions are signed before the measurement starts, as many as fit in half of --memory. One thread signs \
+the rest during the run; each time a sender finds no signed transaction ready counts as an underrun. Transfers are \
+always signed during the run.";
+
+/// Measure throughput and latency of signed transactions.
+#[derive(Args, Debug)]
+#[command(after_long_help = MEASURED)]
+pub(crate) struct Bench {
+    /// Number of concurrent clients, each waiting for a response before its next request (closed loop). With --rate:
+    /// the maximum number of requests in flight.
+    #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    clients: u32,
+    /// Send all requests to this node instead of the leader.
+    #[arg(long, value_name = "NODE")]
+    through: Option<String>,
+    /// Number of connections that the clients share. A connection carries at most a few thousand requests in flight and
+    /// the rest wait in the client, so overloading a node takes several connections.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
+    connections: u32,
+    /// Duration of the run, in seconds.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3_600))]
+    seconds: u32,
+    /// Run this many operations instead of running for a fixed time.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MOST))]
+    transactions: Option<u64>,
+    /// Open loop: schedule this many operations per second, whether or not earlier ones have completed.
+    #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    rate: Option<u32>,
+    /// Size of each value. Values are random bytes, which do not compress.
+    #[arg(long, value_name = "BYTES", default_value_t = 200)]
+    #[arg(value_parser = clap::value_parser!(u32).range(0..=200_000))]
+    value_bytes: u32,
+    /// Memory for transactions signed before the measurement starts. Those that do not fit are signed during the run,
+    /// which takes CPU time from nodes on the same machine.
+    #[arg(long, value_name = "MIB", default_value_t = MEMORY_MIB)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=65_536))]
+    memory: u64,
+    /// What the transactions do.
+    #[arg(long, value_enum, default_value_t)]
+    workload: Workload,
+    /// Key distribution for writes and reads (default: fresh for put, uniform for the other workloads).
+    #[arg(long, value_enum)]
+    keys: Option<Keys>,
+    /// Number of keys, or accounts, to choose from.
+    #[arg(long, value_name = "N", default_value_t = 10_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(2..=100_000_000))]
+    key_count: u32,
+    /// Prefix of all keys, after `bench/` (default: a new name). Runs with the same name share their keys and overwrite
+    /// each other's fresh keys.
+    #[arg(long, value_name = "NAME")]
+    key_space: Option<String>,
+    /// Skew of the Zipf distribution: 0 is uniform, 0.99 is typical.
+    #[arg(long, value_name = "EXPONENT", default_value_t = 0.99, value_parser = read_exponent)]
+    zipf_exponent: f64,
+    /// Random seed for choosing keys, values and reads; the same seed gives the same sequence.
+    #[arg(long, value_name = "NUMBER", default_value_t = 1)]
+    seed: u64,
+    /// Percentage of operations that are reads in the mixed workload.
+    #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = clap::value_parser!(u32).range(0..=100))]
+    reads: u32,
+    /// Read the queried node's local state, which may be stale, instead of the latest committed state.
+    #[arg(long)]
+    local_reads: bool,
+    /// Also write the report as a self-contained HTML file with all plots.
+    #[arg(long, value_name = "FILE")]
+    html: Option<PathBuf>,
+    /// Instead of running a benchmark, render a saved report (--output json) as HTML, or a set of reports saved by
+    /// `cargo xtask bench`.
+    #[arg(long, value_name = "FILE", requires = "html")]
+    render: Option<PathBuf>,
+    /// The namespace to write to.
+    #[arg(long, default_value = "default", value_parser = read_namespace)]
+    namespace: Namespace,
+    #[command(flatten)]
+    identity: Identity,
+}
+
+fn read_exponent(text: &str) -> Result<f64, String> {
+    match text.parse() {
+        Ok(exponent) if (0.0..=10.0).contains(&exponent) => Ok(exponent),
+        _ => Err("a number from 0 to 10 is expected".to_owned()),
+    }
+}
+
+impl Bench {
+    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        if let Some(saved) = &self.render {
+            return self.write_page(&read_saved(saved)?, output);
+        }
+        let session = Session::open(global, &self.identity)?;
+        self.check_options()?;
+        let membership = current_membership(&session)?;
+        let plan = Arc::new(self.plan(&session, &membership)?);
+        let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        // Before anything is signed: writing many keys takes longer than a transaction lives.
+        if self.workload != Workload::Put {
+            output.note(format_args!("writing {} keys first", plan.space.count));
+            let client = session.another(None)?;
+            block_on(async {
+                let prepared = accounts::prepare(&client, &plan, wait).await;
+                client.close().await;
+                prepared
+            })?;
+        }
+        output.note(format_args!("making {} steps ready", plan.count));
+        let supply = Supply::prepare(&plan)?;
+        output.note("measuring the limits of this machine: batch signature checks, synced writes, bare puts");
+        let directory = global.network.as_ref().filter(|network| network.is_dir()).cloned();
+        let directory = directory.unwrap_or_else(std::env::temp_dir);
+        let voters = membership.voters().count();
+        let limits = calibration::measure(&directory, voters, &self.sample(&plan)?)?;
+        let load = self.load(&session, &plan, supply, wait)?;
+        let nodes = nodes(&membership);
+        let (measured, before, after) = session.run(async {
+            // Connects, and lets the client learn who leads.
+            session.call(Call::Status, READ_TIMEOUT).await?;
+            output.note(format_args!(
+                "sending for {} with {} clients",
+                self.length(&plan),
+                self.clients
+            ));
+            let before = resources::read(&session.client, &nodes).await;
+            let measured = load.run(output).await?;
+            let after = resources::read(&session.client, &nodes).await;
+            if self.workload == Workload::Transfer {
+                accounts::audit(&session.client, &plan, wait).await?;
+            }
+            Ok((measured, before, after))
+        })?;
+        if measured.ran_dry {
+            output.note("everything that was made ready was sent before the time was over");
+        }
+        let executed = measured.tally.executed();
+        let processes = resources::report(&before, &after, executed, measured.elapsed);
+        let report = self.report(&measured, &limits, nodes.len())?;
+        let report = with(report, [("processes", processes)]);
+        output.data(&report, report::text(&report))?;
+        self.write_page(&report, output)?;
+        measured.tally.verdict()
+    }
+
+    fn write_page(&self, report: &Value, output: Output) -> Result<(), Failure> {
+        let Some(path) = &self.html else { return Ok(()) };
+        std::fs::write(path, html::page(report)).map_err(|error| Failure::file(path, "write", &error))?;
+        output.note(format_args!("the page is {}", path.display()));
+        Ok(())
+    }
+
+    fn load(&self, session: &Session, plan: &Arc<Plan>, supply: Supply, wait: Duration) -> Result<Load, Failure> {
+        let by_time = self.transactions.is_none();
+        let own = |_| session.another(self.through.as_deref());
+        let connections = match (self.connections, &self.through) {
+            (1, None) => vec![session.client.clone()],
+            (count, _) => (0..count).map(own).collect::<Result<_, _>>()?,
+        };
+        Ok(Load {
+            connections,
+            plan: Arc::clone(plan),
+            supply,
+            clients: self.clients,
+            rate: self.rate,
+            until: by_time.then(|| Duration::from_secs(u64::from(self.seconds))),
+            consistency: if self.local_reads {
+                Consistency::Local
+            } else {
+                Consistency::Linearizable
+            },
+            wait,
+        })
+    }
+
+    fn keys(&self) -> Keys {
+        self.keys.unwrap_or(match self.workload {
+            Workload::Put => Keys::Fresh,
+            Workload::Transfer | Workload::Mixed => Keys::Uniform,
+        })
+    }
+
+    fn check_options(&self) -> Result<(), Failure> {
+        if self.keys() == Keys::Fresh && self.workload != Workload::Put {
+            let text = format!("--workload {} needs keys that are there before", self.workload.name());
+            return Err(Failure::usage(text).hint("choose --keys uniform or --keys zipf"));
+        }
+        if self.key_space.is_some() && self.workload == Workload::Transfer {
+            let text = "--workload transfer adds up all of its accounts, so it shares its keys with no other run";
+            return Err(Failure::usage(text).hint("leave out --key-space"));
+        }
+        Ok(())
+    }
+
+    fn plan(&self, session: &Session, membership: &Membership) -> Result<Plan, Failure> {
+        let keys = self.keys();
+        let most = membership.parameters.max_lifetime_ms;
+        let lifetime = Duration::from_millis(most.saturating_sub(most / 10));
+        let name = match &self.key_space {
+            Some(name) => name.clone(),
+            None => hex::encode(quipu_crypto::random::bytes::<4>()?),
+        };
+        Ok(Plan {
+            workload: self.workload,
+            space: KeySpace::new(format!("bench/{name}/"), keys, self.key_count, self.zipf_exponent)?,
+            fresh: keys == Keys::Fresh,
+            namespace: self.namespace.clone(),
+            value_bytes: usize::try_from(self.value_bytes).unwrap_or(usize::MAX),
+            reads: self.reads,
+            seed: self.seed,
+            signer: Signer::new(session, Some(lifetime)),
+            count: self.wanted(),
+            memory: self.memory.saturating_mul(1024 * 1024),
+        })
+    }
+
+    fn length(&self, plan: &Plan) -> String {
+        match self.transactions {
+            Some(_) => format!("{} transactions", plan.count),
+            None => format!("{} s", self.seconds),
+        }
+    }
+
+    /// As many steps as will be taken at most.
+    fn wanted(&self) -> u64 {
+        let seconds = u64::from(self.seconds);
+        let by_rate = |rate: u32| seconds.saturating_mul(u64::from(rate));
+        let by_clients = || seconds.saturating_mul(u64::from(self.clients).saturating_mul(PER_CLIENT).min(ALL_CLIENTS));
+        self.transactions
+            .unwrap_or_else(|| self.rate.map_or_else(by_clients, by_rate))
+            .min(MOST)
+    }
+
+    /// Transactions like those of the run, to check signatures of; never sent.
+    fn sample(&self, plan: &Plan) -> Result<Vec<SignedTransaction>, Failure> {
+        let put = |number: u64| Operation::Put {
+            namespace: self.namespace.clone(),
+            key: plan.space.fresh(number),
+            value: vec![0x51; plan.value_bytes],
+        };
+        let sign = |number| plan.signer.sign(vec![put(number)], Vec::new());
+        (0..limits::SAMPLE).map(sign).collect()
+    }
+}
+
+fn read_saved(path: &Path) -> Result<Value, Failure> {
+    let bytes = std::fs::read(path).map_err(|error| Failure::file(path, "read", &error))?;
+    serde_json::from_slice(&bytes)
+        .map_err(|error| Failure::usage(format!("{}: not a saved report: {error}", path.display())))
+}
+
+/// Reads the membership with a client of its own, because the session's connections belong to the run.
+fn current_membership(session: &Session) -> Result<Membership, Failure> {
+    let client = session.another(None)?;
+    block_on(async {
+        let in_force = InForce::read(&client, session.timeout.unwrap_or(READ_TIMEOUT)).await;
+        client.close().await;
+        Ok(in_force?.membership)
+    })
+}
+
+/// The nodes of the network, with their names.
+fn nodes(membership: &Membership) -> Vec<(Slot, String)> {
+    let nodes = membership.nodes.iter();
+    nodes.map(|node| (node.slot, node.name.clone())).collect()
+}
+
+/// A count as a number to calculate with; counts are far below 2^52.
+#[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
+const fn float(count: u64) -> f64 {
+    count as f64
+}
+
+fn per_second(count: u64, elapsed: Duration) -> f64 {
+    float(count) / elapsed.as_secs_f64().max(1e-9)
+}

@@ -1,0 +1,187 @@
+//! Keeps the barest put that this machine can do: a client and as many nodes as decide, each a thread with a socket and
+//! a file.
+//!
+//! It has only what no put can do without: the ways over the loopback interface; the sender's signature checked and the
+//! block's made by the leader, and both checked by the others; a synced write at a majority. There is no encryption, no
+//! chain and no state: what a put of the network takes longer, software takes.
+//! Invariants: nobody waits for longer than `PATIENCE`; where anything fails there is no figure, and the bench goes on.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use quipu_crypto::hash::{Context, Hash};
+use quipu_crypto::key::SecretKey;
+use quipu_crypto::signature::{SignedHash, verify_batch};
+use quipu_ledger::transaction::SignedTransaction;
+
+use super::calibration::{LENGTH, WRITE};
+
+/// Longest wait for a message.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// Instead of the number of a put: there are no more.
+const LAST: u64 = u64::MAX;
+/// Bytes of a message: about those of a put with 200 bytes of value.
+const MESSAGE: usize = 400;
+
+/// The number of a put, again and again.
+fn message(number: u64) -> Vec<u8> {
+    number.to_le_bytes().repeat(MESSAGE / 8)
+}
+
+fn receive(socket: &UdpSocket) -> io::Result<(u64, SocketAddr)> {
+    let mut message = [0; MESSAGE];
+    let (_, from) = socket.recv_from(&mut message)?;
+    let number = message.first_chunk().copied().unwrap_or_default();
+    Ok((u64::from_le_bytes(number), from))
+}
+
+fn socket() -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+    socket.set_read_timeout(Some(PATIENCE))?;
+    Ok(socket)
+}
+
+/// A put's signatures: of its sender, and of the leader for its block.
+type Signed = (SignedHash, SignedHash);
+
+/// What every node has, and does for a put.
+struct Node<'a> {
+    socket: UdpSocket,
+    file: File,
+    puts: &'a [Signed],
+}
+
+impl<'a> Node<'a> {
+    fn new(dir: &Path, puts: &'a [Signed]) -> io::Result<Self> {
+        Ok(Self {
+            socket: socket()?,
+            file: tempfile::tempfile_in(dir)?,
+            puts,
+        })
+    }
+
+    fn signed(&self, number: u64) -> io::Result<&Signed> {
+        let place = usize::try_from(number).ok();
+        let place = place.and_then(|place| place.checked_rem(self.puts.len()));
+        let put = place.and_then(|place| self.puts.get(place));
+        put.ok_or_else(|| io::Error::other("there is no put"))
+    }
+
+    fn store(&mut self) -> io::Result<()> {
+        self.file.write_all(&WRITE)?;
+        self.file.sync_data()
+    }
+
+    fn follow(mut self) -> io::Result<()> {
+        loop {
+            let (number, leader) = receive(&self.socket)?;
+            if number == LAST {
+                return Ok(());
+            }
+            let (sender, block) = self.signed(number)?;
+            check(&[*sender, *block])?;
+            self.store()?;
+            self.socket.send_to(&message(number), leader)?;
+        }
+    }
+
+    /// Serves `client`; a put is done once it is stored here and at a majority with this node.
+    fn lead(mut self, key: &SecretKey, client: SocketAddr, followers: &[SocketAddr]) -> io::Result<()> {
+        let needed = followers.len().div_ceil(2);
+        loop {
+            let (number, from) = receive(&self.socket)?;
+            if from != client {
+                continue; // a follower that was not waited for
+            }
+            if number != LAST {
+                let (sender, block) = self.signed(number)?;
+                check(&[*sender])?;
+                let _as_often_as_it_is_checked = key.sign(&block.hash);
+            }
+            for follower in followers {
+                self.socket.send_to(&message(number), follower)?;
+            }
+            if number == LAST {
+                return Ok(());
+            }
+            self.store()?;
+            for _ in 0..needed {
+                while receive(&self.socket)?.0 != number {}
+            }
+            self.socket.send_to(&message(number), client)?;
+        }
+    }
+}
+
+fn check(signed: &[SignedHash]) -> io::Result<()> {
+    let wrong = || io::Error::other("a signature that was just made does not verify");
+    verify_batch(signed).then_some(()).ok_or_else(wrong)
+}
+
+/// How long the barest put takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct BarePut {
+    /// Half of them take no longer.
+    pub(super) p50: Duration,
+    /// One in a hundred takes longer.
+    pub(super) p99: Duration,
+}
+
+/// Measures puts at `nodes` nodes that store in `dir`, one after the other.
+pub(super) fn put(dir: &Path, nodes: usize, transactions: &[SignedTransaction]) -> io::Result<BarePut> {
+    let key = SecretKey::generate().map_err(io::Error::other)?;
+    let with_block = |transaction: &SignedTransaction| {
+        let sender = transaction.signed_hash();
+        let hash = Hash::of(Context::Header, &[sender.hash.as_bytes()]);
+        let block = SignedHash {
+            key: key.public(),
+            hash,
+            signature: key.sign(&hash),
+        };
+        (sender, block)
+    };
+    let puts: Vec<Signed> = transactions.iter().map(with_block).collect();
+    let leader = Node::new(dir, &puts)?;
+    let leads_at = leader.socket.local_addr()?;
+    let followers = (1..nodes).map(|_| Node::new(dir, &puts));
+    let followers = followers.collect::<io::Result<Vec<Node<'_>>>>()?;
+    let follow_at = followers.iter().map(|follower| follower.socket.local_addr());
+    let follow_at = follow_at.collect::<io::Result<Vec<SocketAddr>>>()?;
+    let client = socket()?;
+    let client_at = client.local_addr()?;
+    // Who fails answers no more, and that ends the measurement.
+    thread::scope(|scope| {
+        for follower in followers {
+            scope.spawn(|| follower.follow());
+        }
+        let key = &key;
+        scope.spawn(move || leader.lead(key, client_at, &follow_at));
+        let took = send(&client, leads_at);
+        client.send_to(&message(LAST), leads_at)?;
+        took
+    })
+}
+
+fn send(client: &UdpSocket, leader: SocketAddr) -> io::Result<BarePut> {
+    let begun = Instant::now();
+    let mut took = Vec::new();
+    for number in 0..LAST {
+        let sent = Instant::now();
+        if sent.duration_since(begun) >= LENGTH {
+            break;
+        }
+        client.send_to(&message(number), leader)?;
+        receive(client)?;
+        took.push(sent.elapsed());
+    }
+    took.sort_unstable();
+    let slowest_of = |percent: usize| took.get(took.len().saturating_mul(percent) / 100).copied();
+    Ok(BarePut {
+        p50: slowest_of(50).unwrap_or_default(),
+        p99: slowest_of(99).unwrap_or_default(),
+    })
+}

@@ -1,0 +1,8 @@
+//! HEADER
+
+pub(crate) mod block;
+pub(crate) mod get;
+pub(crate) mod history;
+pub(crate) mod scan;
+pub(crate) mod tx;
+pub(crate) mod watch;

@@ -1,0 +1,161 @@
+//! Fetches the blocks and memberships from which the [`Origin`] of a transaction is read.
+//!
+//! Every header names the membership block in force, and every node has all membership blocks. Other blocks may have
+//! been pruned, or not fetched yet after a snapshot. Their transactions have no origin.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use quipu_crypto::id::{Height, TransactionId};
+use quipu_ledger::block::Block;
+use quipu_ledger::operation::Version;
+use quipu_node::client::Client;
+use quipu_node::client_protocol::{Answer, Call, Receipt, Unavailable, VersionEntry};
+
+use super::{Executed, Origin};
+use crate::error::{Exit, Failure};
+use crate::session::Session;
+
+/// Most blocks that are requested at a time.
+const MAX_IN_FLIGHT: usize = 16;
+/// Large blocks are requested fewer at a time, about this many bytes, so that they arrive in time on a slow link.
+const BYTES_IN_FLIGHT: usize = 1024 * 1024;
+/// The client asks for a pruned block again until its deadline. A first attempt with this deadline finds out sooner.
+const PROBE: Duration = Duration::from_secs(1);
+/// Pause before a node that has not executed a block yet is asked again.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Reads origins from the network. Use it inside [`Session::run`].
+pub(crate) struct Origins<'a> {
+    client: &'a Client,
+    /// The timeout of each request.
+    wait: Duration,
+    /// The membership block that was used last. Callers go up the chain, so each one is fetched once.
+    membership: Block,
+}
+
+enum Fetched {
+    Block(Block),
+    /// No node that answered has the block. The last one has all blocks from this height on.
+    Missing(Height),
+}
+
+impl<'a> Origins<'a> {
+    pub(crate) fn new(session: &'a Session, wait: Duration) -> Self {
+        Self {
+            client: &session.client,
+            wait,
+            membership: session.genesis.block(),
+        }
+    }
+
+    /// The origins of all transactions in a block, in order.
+    pub(crate) async fn of_block(&mut self, executed: &Executed) -> Result<Vec<Origin>, Failure> {
+        let mut origins = Vec::new();
+        for position in 0..executed.block.transactions().len() {
+            origins.extend(self.at(&executed.block, position).await?);
+        }
+        Ok(origins)
+    }
+
+    /// The origin of one transaction, or `None` if no node has its block.
+    pub(crate) async fn of_receipt(&mut self, receipt: &Receipt) -> Result<Option<Origin>, Failure> {
+        let request = |wait| fetch(self.client.clone(), receipt.version.height, wait);
+        let fetched = match request(PROBE.min(self.wait)).await {
+            Ok(fetched) => fetched,
+            Err(_) => request(self.wait).await?,
+        };
+        self.find(&fetched, receipt.version, receipt.id).await
+    }
+
+    /// Calls `render` for each version, in order, and collects the results. `versions` must be in ascending order.
+    ///
+    /// Each block is fetched once, several at a time, and dropped after its last version.
+    pub(crate) async fn map_versions<T>(
+        &mut self,
+        versions: &[VersionEntry],
+        render: impl Fn(&VersionEntry, Option<&Origin>) -> T,
+    ) -> Result<Vec<T>, Failure> {
+        let mut groups = versions.chunk_by(|left, right| left.version.height == right.version.height);
+        let (mut requests, mut rendered) = (VecDeque::new(), Vec::with_capacity(versions.len()));
+        let (mut window, mut largest, mut known_from) = (1, 0, Height::ZERO);
+        loop {
+            while requests.len() < window
+                && let Some(group @ [first, ..]) = groups.next()
+            {
+                let height = first.version.height;
+                let request = (height >= known_from).then(|| fetch(self.client.clone(), height, self.wait));
+                requests.push_back((group, request.map(tokio::spawn)));
+            }
+            let Some((group, request)) = requests.pop_front() else {
+                return Ok(rendered);
+            };
+            let fetched = match request {
+                Some(task) => task.await.map_err(|error| Failure::general("system", error))??,
+                None => Fetched::Missing(known_from),
+            };
+            match &fetched {
+                Fetched::Block(block) => largest = block.size().max(largest),
+                Fetched::Missing(from) => known_from = known_from.max(*from),
+            }
+            window = BYTES_IN_FLIGHT
+                .checked_div(largest)
+                .unwrap_or(1)
+                .clamp(1, MAX_IN_FLIGHT);
+            for entry in group {
+                let origin = self.find(&fetched, entry.version, entry.id).await?;
+                rendered.push(render(entry, origin.as_ref()));
+            }
+        }
+    }
+
+    async fn find(&mut self, from: &Fetched, version: Version, id: TransactionId) -> Result<Option<Origin>, Failure> {
+        let Fetched::Block(block) = from else { return Ok(None) };
+        let position = usize::try_from(version.position).unwrap_or(usize::MAX);
+        match self.at(block, position).await? {
+            Some(origin) if origin.transaction.id() == id => Ok(Some(origin)),
+            _ => Err(inconsistent(&format!("transaction {id} is not at {version}"))),
+        }
+    }
+
+    async fn at(&mut self, block: &Block, position: usize) -> Result<Option<Origin>, Failure> {
+        let height = block.header().membership;
+        if self.membership.header().height != height {
+            self.membership = match fetch(self.client.clone(), height, self.wait).await? {
+                Fetched::Block(block) => block,
+                Fetched::Missing(from) => return Err(Unavailable::NotKnownHere { from }.into()),
+            };
+        }
+        let membership = self.membership.membership();
+        let membership = membership.ok_or_else(|| inconsistent(&format!("block {height} has no membership")))?;
+        let transaction = block.transactions().get(position);
+        Ok(transaction.map(|transaction| Origin::new(transaction, block, membership)))
+    }
+}
+
+/// Fetches a block that some node has executed. After a failover, the responding node may have to catch up first.
+async fn fetch(client: Client, height: Height, wait: Duration) -> Result<Fetched, Failure> {
+    let begun = Instant::now();
+    loop {
+        let call = Call::Block { height: Some(height) };
+        let (executed, last) = match client.call(call, wait).await? {
+            Answer::Unavailable(Unavailable::NotKnownHere { from }) => return Ok(Fetched::Missing(from)),
+            Answer::Unavailable(unavailable) => return Err(unavailable.into()),
+            answer => super::read(answer)?,
+        };
+        match executed {
+            Some(executed) => return Ok(Fetched::Block(executed.block)),
+            None if begun.elapsed() < wait => tokio::time::sleep(PAUSE).await,
+            None => {
+                let text = format!("the responding node has executed only up to block {last}, not block {height}");
+                let failure = Failure::new(Exit::Unavailable, "unavailable", text);
+                return Err(failure.hint("try again; `quipu network status` shows which node lags"));
+            }
+        }
+    }
+}
+
+fn inconsistent(what: &str) -> Failure {
+    let failure = Failure::general("protocol", format!("the nodes' answers contradict each other: {what}"));
+    failure.hint("check their copies of the chain with `quipu verify`")
+}

@@ -1,0 +1,167 @@
+//! Who sent an executed transaction, when, and what it does: as JSON and as text.
+
+use quipu_crypto::id::TimeMs;
+use quipu_ledger::block::Block;
+use quipu_ledger::display::in_line;
+use quipu_ledger::membership::{Member, Membership};
+use quipu_ledger::operation::Operation;
+use quipu_ledger::result::Outcome;
+use quipu_ledger::transaction::SignedTransaction;
+use quipu_node::client_protocol::Receipt;
+use quipu_node::http::{operations_json, outlines_json};
+use serde_json::{Value, json};
+
+use crate::commands::data::tx::{describe, receipt_json};
+use crate::output::format::{bytes_json, time_text, with};
+
+/// A list in one line of text names at most this many items, and counts the rest.
+const MAX_LISTED: usize = 3;
+
+/// An executed transaction with the time of its block, and its sender in the membership of that height.
+pub(crate) struct Origin {
+    time: TimeMs,
+    pub(super) transaction: SignedTransaction,
+    /// `None` if the sender was not a member.
+    member: Option<Member>,
+}
+
+impl Origin {
+    /// `membership` must be the one in force at `block`.
+    pub(super) fn new(transaction: &SignedTransaction, block: &Block, membership: &Membership) -> Self {
+        Self {
+            time: block.header().time,
+            transaction: transaction.clone(),
+            member: membership.member(&transaction.body().sender).cloned(),
+        }
+    }
+
+    fn operations(&self) -> &[Operation] {
+        &self.transaction.body().operations
+    }
+
+    /// The member's name and organisation, or the key of a sender that was not a member.
+    pub(super) fn sender_text(&self) -> String {
+        match &self.member {
+            Some(member) => in_line(format!("{} ({})", member.name, member.organisation).as_bytes()),
+            None => format!("{} (not a member)", self.transaction.body().sender),
+        }
+    }
+
+    /// In one line: the operation that failed if there is one, otherwise the first operations.
+    pub(super) fn summary(&self, outcome: Outcome) -> String {
+        let index = describe::failed_operation(outcome).and_then(|index| usize::try_from(index).ok());
+        let operations = || short_list(self.operations(), ", ", describe::operation);
+        match (
+            index.and_then(|index| Some((index, self.operations().get(index)?))),
+            outcome,
+        ) {
+            (Some((index, failed)), _) => format!("failed at operation {index}: {}", describe::operation(failed)),
+            (None, Outcome::Failed(_)) => format!("failed: {}", operations()),
+            (None, Outcome::Applied) => operations(),
+        }
+    }
+
+    /// The columns that end a line of `history`: time, sender and operations.
+    pub(crate) fn history_columns(origin: Option<&Self>) -> String {
+        let Some(origin) = origin else {
+            return "-\t-\t-".to_owned();
+        };
+        let (time, sender) = (time_text(origin.time), origin.sender_text());
+        format!("{time}\t{sender}\t{}", origin.summary(Outcome::Applied))
+    }
+
+    /// The lines that follow the outcome in `tx show`. Each starts with a line break.
+    pub(crate) fn lines(&self, outcome: Outcome) -> String {
+        let body = self.transaction.body();
+        let line = |label: &str, text: &str| format!("\n{label:<13} {text}");
+        let mut text = line("time", &time_text(self.time));
+        text += &line("member", &self.sender_text());
+        text += &line("sender", &body.sender.to_string());
+        if !body.memo.is_empty() {
+            text += &line("memo", &in_line(&body.memo));
+        }
+        for (index, operation) in (0..).zip(&body.operations) {
+            let mut described = describe::operation(operation);
+            if let Operation::Put { value, .. } = operation {
+                described += &format!(" = {}", describe::quoted(value));
+            }
+            if describe::failed_operation(outcome) == Some(index) {
+                described += " (failed)";
+            }
+            text += &line(&format!("operation {index}"), &described);
+        }
+        text
+    }
+
+    /// An executed transaction as `tx show`, `block show` and `watch` write it. Without an origin, the fields that come
+    /// from the block are null.
+    pub(crate) fn transaction_json(origin: Option<&Self>, receipt: &Receipt) -> Value {
+        let operations = origin.map(|origin| operations_json(origin.operations()));
+        let memo = origin.map(|origin| bytes_json(&origin.transaction.body().memo));
+        let json = with(receipt_json(receipt), Self::fields(origin));
+        with(json, [("operations", operations.into()), ("memo", memo.into())])
+    }
+
+    /// Adds the origin's fields to a history entry. Without an origin, they are null.
+    pub(crate) fn add_to_entry(origin: Option<&Self>, entry: Value) -> Value {
+        let outlines = origin.map(|origin| outlines_json(origin.operations()));
+        let count = origin.map(|origin| origin.operations().len().to_string());
+        let entry = with(entry, Self::fields(origin));
+        with(
+            entry,
+            [("operations", outlines.into()), ("operation_count", count.into())],
+        )
+    }
+
+    fn fields(origin: Option<&Self>) -> [(&'static str, Value); 4] {
+        let sender = origin.map(|origin| origin.transaction.body().sender.to_string());
+        let member = origin.and_then(|origin| origin.member.as_ref());
+        [
+            ("time", json!(origin.map(|origin| origin.time.get().to_string()))),
+            ("sender", json!(sender)),
+            ("member", json!(member.map(|member| &member.name))),
+            ("organisation", json!(member.map(|member| &member.organisation))),
+        ]
+    }
+}
+
+/// The first few items as text, followed by the number of the others.
+pub(super) fn short_list<T>(items: &[T], separator: &str, text: impl Fn(&T) -> String) -> String {
+    let mut parts: Vec<String> = items.iter().take(MAX_LISTED).map(text).collect();
+    match items.len().saturating_sub(MAX_LISTED) {
+        0 => {}
+        rest => parts.push(format!("and {rest} more")),
+    }
+    parts.join(separator)
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_crypto::id::NetworkId;
+    use quipu_crypto::key::SecretKey;
+    use quipu_ledger::operation::Namespace;
+
+    use super::*;
+    use crate::rpc::signer::Signer;
+
+    #[test]
+    fn a_sender_that_was_not_a_member_has_a_key_and_no_names() {
+        let key = SecretKey::from_seed([9; 32]);
+        let sender = key.public().to_string();
+        let signer = Signer::with(NetworkId::default(), key, std::time::Duration::ZERO);
+        let delete = Operation::Delete {
+            namespace: Namespace::new("default").unwrap(),
+            key: b"a".to_vec(),
+        };
+        let origin = Origin {
+            time: TimeMs(7),
+            transaction: signer.sign(vec![delete], Vec::new()).unwrap(),
+            member: None,
+        };
+        assert_eq!(origin.sender_text(), format!("{sender} (not a member)"));
+        assert_eq!(
+            with(json!({}), Origin::fields(Some(&origin))),
+            json!({"time": "7", "sender": sender, "member": null, "organisation": null})
+        );
+    }
+}

@@ -1,0 +1,151 @@
+//! Keeps `get`: the value of a key, now or as it was after a block, and with `--proof` what shows that it is true.
+
+mod namespace;
+
+use clap::{Args, ValueEnum};
+use quipu_crypto::id::Height;
+use quipu_ledger::display;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::proof::Question;
+use quipu_ledger::state::StateKey;
+use quipu_node::client_protocol::{self, Answer, Call, Entry};
+use serde_json::{Value, json};
+
+use crate::cli::{Global, Identity};
+use crate::commands::audit::proof::{Proven, Proving};
+use crate::error::{Exit, Failure};
+use crate::output::Output;
+use crate::output::format::{bytes_json, read_bytes, read_namespace, version_json, with};
+use crate::session::{READ_TIMEOUT, Session, unexpected};
+
+/// Consistency level of a read.
+#[derive(Clone, Copy, Debug, Default, ValueEnum)]
+pub(crate) enum Consistency {
+    /// Sees every previously acknowledged write; confirmed by the leader.
+    #[default]
+    Linearizable,
+    /// Reads the responding node's local state; may be stale, but needs no leader.
+    Local,
+}
+
+impl From<Consistency> for client_protocol::Consistency {
+    fn from(consistency: Consistency) -> Self {
+        match consistency {
+            Consistency::Linearizable => Self::Linearizable,
+            Consistency::Local => Self::Local,
+        }
+    }
+}
+
+/// Options shared by `get`, `scan` and `history`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Reading {
+    /// The namespace to read from.
+    #[arg(long, default_value = "default", value_parser = read_namespace)]
+    pub(crate) namespace: Namespace,
+    /// The key or prefix is given in hex.
+    #[arg(long)]
+    pub(crate) hex: bool,
+    /// Consistency level of the read.
+    #[arg(long, value_enum, default_value_t)]
+    pub(crate) consistency: Consistency,
+    #[command(flatten)]
+    pub(crate) identity: Identity,
+}
+
+/// Read the value of a key.
+#[derive(Args, Debug)]
+pub(crate) struct Get {
+    /// The key to read.
+    key: String,
+    /// Read the state as it was after the block at this height.
+    #[arg(long, value_name = "HEIGHT")]
+    at: Option<Height>,
+    /// Print only the value's bytes, without a trailing newline.
+    #[arg(long)]
+    raw: bool,
+    #[command(flatten)]
+    proving: Proving,
+    #[command(flatten)]
+    reading: Reading,
+}
+
+impl Get {
+    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        let namespace = &self.reading.namespace;
+        let key = read_bytes(&self.key, self.reading.hex)?;
+        let session = Session::open(global, &self.reading.identity)?;
+        let (entry, height, proven) = session.run(async {
+            let (entry, height, proven) = if self.proving.proof {
+                let question = Question::Key(StateKey::new(namespace, &key));
+                let asking = (&session, global, &self.reading);
+                let proven = self.proving.ask(asking, &question, self.at, 1).await?;
+                let entry = proven.state.entries.first().cloned().map(Entry::from);
+                (entry, proven.state.height, Some(proven))
+            } else {
+                let (entry, height) = self.read(&session, global, key).await?;
+                (entry, height, None)
+            };
+            if entry.is_none() {
+                let checked = self.reading.expect_namespace(&session, self.at).await;
+                checked.inspect_err(|_| proven.iter().for_each(|proven| output.note(proven.note())))?;
+            }
+            Ok((entry, height, proven))
+        })?;
+        let note = proven.as_ref().map(Proven::note);
+        let tell = || note.iter().for_each(|note| output.note(note));
+        let Some(entry) = entry else {
+            tell();
+            let text = format!(
+                "there is no key '{}' in namespace '{namespace}' at height {height}",
+                display::in_line(self.key.as_bytes())
+            );
+            return Err(Failure::new(Exit::NotFound, "not_found", text)
+                .hint("`quipu scan` lists the keys; `quipu history` tells whether it was deleted"));
+        };
+        if self.raw {
+            output.bytes(&entry.value)?;
+        } else {
+            let json = entry_json(namespace.as_str(), &entry);
+            let json = match &proven {
+                Some(proven) => with(json, [("proof", proven.json())]),
+                None => json,
+            };
+            output.data(&json, display::alone(&entry.value))?;
+        }
+        tell();
+        Ok(())
+    }
+
+    /// What a node says.
+    async fn read(&self, session: &Session, global: &Global, key: Vec<u8>) -> Result<(Option<Entry>, Height), Failure> {
+        let call = Call::Get {
+            namespace: self.reading.namespace.clone(),
+            key,
+            at: self.at,
+            consistency: self.reading.consistency.into(),
+        };
+        match session.call(call, global.timeout.unwrap_or(READ_TIMEOUT)).await {
+            Ok(Answer::Value { entry, height }) => Ok((entry, height)),
+            Ok(other) => Err(unexpected(&other)),
+            Err(failure) if failure.code == "invalid" && self.at.is_some() => Err(not_yet(&failure)),
+            Err(failure) => Err(failure),
+        }
+    }
+}
+
+/// A height that is not there yet.
+fn not_yet(failure: &Failure) -> Failure {
+    let message = failure.message.replace("the call is not valid: ", "");
+    Failure::new(Exit::NotFound, "not_found", message).hint("`quipu block show` tells the last executed height")
+}
+
+/// An entry of the state as JSON.
+pub(crate) fn entry_json(namespace: &str, entry: &Entry) -> Value {
+    json!({
+        "namespace": namespace,
+        "key": bytes_json(&entry.key),
+        "value": bytes_json(&entry.value),
+        "version": version_json(entry.version),
+    })
+}

@@ -1,0 +1,42 @@
+//! Explains a read that found nothing because its namespace does not exist.
+
+use quipu_crypto::id::Height;
+use quipu_node::client::ReadOptions;
+
+use super::Reading;
+use crate::error::{Exit, Failure};
+use crate::session::{READ_TIMEOUT, Session};
+
+/// The hint names at most this many namespaces.
+const MAX_LISTED: usize = 10;
+
+impl Reading {
+    /// Fails with exit code 4 if the namespace is not in the current membership and has no keys at height `at` (or
+    /// now). A removed namespace that still has keys passes, and so does any namespace if no node answers.
+    ///
+    /// Call this inside [`Session::run`], after a read has found nothing.
+    pub(crate) async fn expect_namespace(&self, session: &Session, at: Option<Height>) -> Result<(), Failure> {
+        let wait = session.timeout.unwrap_or(READ_TIMEOUT);
+        let Some(membership) = session.membership(self.consistency.into(), wait).await else {
+            return Ok(());
+        };
+        let existing = &membership.namespaces;
+        if existing.iter().any(|rights| rights.name == self.namespace) {
+            return Ok(());
+        }
+        let mut first_key = ReadOptions::default();
+        (first_key.at, first_key.limit, first_key.consistency) = (at, 1, self.consistency.into());
+        let keys = session.client.scan(&self.namespace, b"", &first_key, wait).await;
+        if !keys.is_ok_and(|keys| keys.items.is_empty()) {
+            return Ok(());
+        }
+        let names: Vec<&str> = existing.iter().take(MAX_LISTED).map(|it| it.name.as_str()).collect();
+        let hint = match existing.len() {
+            0 => "this network has no namespaces".to_owned(),
+            1..=MAX_LISTED => format!("pass one of these with --namespace: {}", names.join(", ")),
+            count => format!("pass one of the {count} with --namespace: {}, ...", names.join(", ")),
+        };
+        let message = format!("there is no namespace '{}' in this network", self.namespace);
+        Err(Failure::new(Exit::NotFound, "not_found", message).hint(hint))
+    }
+}

@@ -1,0 +1,214 @@
+//! `scan`: lists a range of keys at one height, in either direction, optionally with a proof.
+
+use clap::Args;
+use quipu_crypto::id::Height;
+use quipu_ledger::display::in_line;
+use quipu_ledger::proof::Question;
+use quipu_ledger::range::KeyRange;
+use quipu_node::client::{ClientError, ReadError, ReadOptions};
+use quipu_node::client_protocol::Entry;
+use serde_bytes::ByteBuf;
+use serde_json::json;
+
+use crate::cli::Global;
+use crate::commands::audit::proof::{Proven, Proving, not_yet};
+use crate::commands::data::get::{Reading, entry_json};
+use crate::commands::data::tx::describe::quoted;
+use crate::error::{Exit, Failure};
+use crate::output::Output;
+use crate::output::format::{bytes_json, read_bytes, with};
+use crate::session::{READ_TIMEOUT, Session};
+
+/// List the keys that start with a prefix, in order, from the state at one height.
+#[derive(Args, Debug)]
+// A printed continuation can be appended to a command that already has these options.
+#[command(args_override_self = true)]
+pub(crate) struct Scan {
+    /// The key prefix (default: all keys).
+    #[arg(default_value = "", hide_default_value = true)]
+    prefix: String,
+    /// Maximum number of keys to return; at most 1000 with a proof.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+    /// Return only keys that sort before this one, also with --reverse. In hex with --hex.
+    #[arg(long, value_name = "KEY")]
+    end: Option<String>,
+    /// List the keys in descending order. Not with --proof.
+    #[arg(long)]
+    reverse: bool,
+    /// Return only keys after this one (with --reverse: before it). To continue a scan, pass its `next` here and its
+    /// `height` as --at.
+    #[arg(long, value_name = "KEY", overrides_with = "after_hex")]
+    after: Option<String>,
+    /// Like --after, but the key is in hex, whether or not the prefix is.
+    #[arg(long, value_name = "HEX")]
+    after_hex: Option<String>,
+    /// Cancel an earlier --max-age. Later pages of a scan prove the height of the first, not the latest state.
+    #[arg(long, overrides_with = "max_age")]
+    no_max_age: bool,
+    /// Read the state as it was after the block at this height.
+    #[arg(long, value_name = "HEIGHT")]
+    at: Option<Height>,
+    #[command(flatten)]
+    proving: Proving,
+    #[command(flatten)]
+    reading: Reading,
+}
+
+/// What there is.
+struct Found {
+    entries: Vec<Entry>,
+    /// Where to go on, if there is more.
+    next: Option<Vec<u8>>,
+    height: Height,
+    proven: Option<Proven>,
+}
+
+impl Scan {
+    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        self.check_provable()?;
+        let namespace = self.reading.namespace.as_str();
+        let session = Session::open(global, &self.reading.identity)?;
+        let found = session.run(async {
+            let found = self.find(&session, global).await?;
+            if found.entries.is_empty() {
+                let checked = self.reading.expect_namespace(&session, self.at).await;
+                checked.inspect_err(|_| found.proven.iter().for_each(|proven| output.note(proven.note())))?;
+            }
+            Ok(found)
+        })?;
+        if output.is_json() {
+            let entries = found.entries.iter().map(|entry| entry_json(namespace, entry));
+            let next = found.next.as_ref().map(|key| bytes_json(key));
+            let json =
+                json!({"entries": entries.collect::<Vec<_>>(), "next": next, "height": found.height.to_string()});
+            return output.line(match found.proven {
+                Some(proven) => with(json, [("proof", proven.json())]),
+                None => json,
+            });
+        }
+        for entry in &found.entries {
+            output.line(format_args!("{}\t{}", in_line(&entry.key), in_line(&entry.value)))?;
+        }
+        if let Some(proven) = &found.proven {
+            output.note(proven.note());
+            let unlisted = proven.state.entries.len().saturating_sub(found.entries.len());
+            if unlisted > 0 {
+                output.note(format_args!(
+                    "the proven keys at or after --end are not listed: {unlisted}"
+                ));
+            }
+        }
+        if let Some(next) = &found.next {
+            output.note(format_args!("there is more: {}", self.continuation(next, found.height)));
+        }
+        Ok(())
+    }
+
+    /// A proof covers consecutive keys in ascending order, and only its prefix and its limit end it.
+    fn check_provable(&self) -> Result<(), Failure> {
+        if self.proving.proof && self.reverse {
+            return Err(
+                Failure::usage("--reverse cannot be used with --proof: proofs list keys in ascending order")
+                    .hint("omit --reverse, and narrow the range with a prefix, --after and --end"),
+            );
+        }
+        if self.proving.out.is_some() && self.end.is_some() {
+            return Err(
+                Failure::usage("--end cannot be used with --out: the saved proof would reveal later keys")
+                    .hint("end the range with a longer prefix or with --limit"),
+            );
+        }
+        Ok(())
+    }
+
+    /// The options that continue this scan after `next`, ready to paste into a shell.
+    fn continuation(&self, next: &[u8], height: Height) -> String {
+        let is_literal = |byte: &u8| matches!(byte, b' '..=b'~') && !b"'\\!".contains(byte);
+        let after = if !self.reading.hex && !next.starts_with(b"-") && next.iter().all(is_literal) {
+            format!("--after '{}'", in_line(next))
+        } else {
+            format!("--after-hex {}", hex::encode(next))
+        };
+        let age = self.proving.max_age.map_or("", |_| " --no-max-age");
+        format!("{after} --at {height}{age}")
+    }
+
+    async fn find(&self, session: &Session, global: &Global) -> Result<Found, Failure> {
+        let read = |text: &String| read_bytes(text, self.reading.hex);
+        let mut range = KeyRange::new(self.reading.namespace.clone(), read(&self.prefix)?);
+        range.end = self.end.as_ref().map(read).transpose()?;
+        range.reverse = self.reverse;
+        let after = match &self.after_hex {
+            Some(text) => Some(hex::decode(text).map_err(|error| {
+                Failure::usage(format!("--after-hex {} is not hex: {error}", quoted(text.as_bytes())))
+            })?),
+            None => self.after.as_ref().map(read).transpose()?,
+        };
+        if !self.proving.proof {
+            return self.read(session, global, &range, after).await;
+        }
+        let question = Question::Prefix {
+            namespace: self.reading.namespace.clone(),
+            prefix: range.prefix.clone(),
+            after: after.map(ByteBuf::from),
+        };
+        let asking = (session, global, &self.reading);
+        let proven = self.proving.ask(asking, &question, self.at, self.limit).await?;
+        let entries = proven.state.entries.iter().filter(|it| range.is_before_end(&it.key));
+        Ok(Found {
+            entries: entries.cloned().map(Entry::from).collect(),
+            next: proven.state.next.clone().filter(|next| range.is_before_end(next)),
+            height: proven.state.height,
+            proven: Some(proven),
+        })
+    }
+
+    /// Scans without a proof.
+    async fn read(
+        &self,
+        session: &Session,
+        global: &Global,
+        range: &KeyRange,
+        after: Option<Vec<u8>>,
+    ) -> Result<Found, Failure> {
+        let options = read_options(&self.reading, after, self.at, self.limit);
+        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
+        let scan = session.client.scan_range(range, &options, wait).await;
+        let listing = scan.map_err(|error| match error {
+            ReadError::Client(ClientError::Protocol { .. }) if range.reverse || range.end.is_some() => {
+                Failure::from(error).hint("--end and --reverse need an upgraded node; upgrade one, or omit them")
+            }
+            error => error.into(),
+        })?;
+        Ok(Found {
+            entries: listing.items,
+            next: listing.next,
+            height: listing.height,
+            proven: None,
+        })
+    }
+}
+
+/// The options of a paged read, from those of the command line.
+pub(crate) fn read_options<C>(reading: &Reading, after: Option<C>, at: Option<Height>, limit: u32) -> ReadOptions<C> {
+    let mut options = ReadOptions::default();
+    options.after = after;
+    options.at = at;
+    options.limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    options.consistency = reading.consistency.into();
+    options
+}
+
+impl From<ReadError> for Failure {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Client(error) => error.into(),
+            ReadError::Unavailable(unavailable) => unavailable.into(),
+            ReadError::NotExecuted { wanted, executed } => not_yet(&format!("block {wanted}"), executed),
+            ReadError::HeightUnavailable { .. } => Self::new(Exit::Unavailable, "height_unavailable", error)
+                .hint("repeat the scan, use a longer prefix, or pass a node that keeps the whole chain with --contact"),
+            _ => Self::general("protocol", error).hint("try another node with --contact"),
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! Parses the file of operations that `tx apply` takes.
+//!
+//! A transaction cannot be undone, so the parser guesses nothing: an unknown, repeated or misplaced field is an error.
+//! An optional field that is `null` counts as omitted. Errors are raised inside the deserializer, which adds the line
+//! and column.
+
+use std::fmt;
+
+use quipu_ledger::display::in_line;
+use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_OPERATIONS};
+use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
+use serde::Deserialize;
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde_json::error::Category;
+
+use crate::output::format::read_version;
+
+/// A message may quote the input, so it is cut to this length.
+const MAX_MESSAGE_CHARS: usize = 300;
+
+/// Returns the operations in the file, or a message that says what is wrong and where.
+pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<Operation>, String> {
+    let text = decode(bytes)?;
+    if text.trim().is_empty() {
+        return Err("is empty".to_owned());
+    }
+    let mut list = List {
+        namespace,
+        current: None,
+    };
+    let mut json = serde_json::Deserializer::from_str(&text);
+    let parsed = json.deserialize_seq(&mut list);
+    let parsed = parsed.and_then(|operations| json.end().map(|()| operations));
+    parsed.map_err(|error| explain(&error, list.current, &text))
+}
+
+/// Decodes UTF-8 or UTF-16, with or without a byte order mark. JSON starts with an ASCII character, so a zero byte in
+/// the first two shows UTF-16 and its byte order.
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    let unit: fn([u8; 2]) -> u16 = match bytes {
+        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
+        _ => {
+            let text = str::from_utf8(bytes).map_err(|error| {
+                let valid = bytes.iter().take(error.valid_up_to());
+                let line = valid.filter(|byte| **byte == b'\n').count().saturating_add(1);
+                format!("line {line} is not UTF-8; save the file as UTF-8, and write binary data as {{\"hex\": ...}}")
+            })?;
+            return Ok(text.trim_start_matches('\u{feff}').to_owned());
+        }
+    };
+    let (units, rest) = bytes.as_chunks();
+    let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(unit)).collect();
+    match text {
+        Ok(text) if rest.is_empty() && !text.contains('\0') => Ok(text.trim_start_matches('\u{feff}').to_owned()),
+        _ => Err("is neither UTF-8 nor UTF-16; save it as UTF-8".to_owned()),
+    }
+}
+
+fn explain(error: &serde_json::Error, operation: Option<usize>, text: &str) -> String {
+    let (line, column) = (error.line(), error.column());
+    let full = error.to_string();
+    let problem = full.strip_suffix(&format!(" at line {line} column {column}"));
+    let problem: String = problem.unwrap_or(&full).chars().take(MAX_MESSAGE_CHARS).collect();
+    let operation = operation
+        .map(|index| format!("operation {index}, "))
+        .unwrap_or_default();
+    let place = format!("{operation}line {line}, column {}", column.max(1));
+    let problem = in_line(problem.as_bytes());
+    if error.classify() == Category::Data {
+        return format!("{place}: {problem}");
+    }
+    let rest = text
+        .lines()
+        .nth(line.saturating_sub(1))
+        .and_then(|line| line.get(column.saturating_sub(1)..));
+    let cause = match rest.and_then(|rest| rest.chars().next()) {
+        Some('/' | '#') => "; JSON has no comments",
+        Some('`') => "; remove the Markdown code fence",
+        Some('\'' | '\u{2018}' | '\u{201c}' | '\u{201e}') => "; strings need straight double quotes",
+        _ => "",
+    };
+    format!("{place}: invalid JSON: {problem}{cause}")
+}
+
+/// Reads the list of operations.
+struct List<'a> {
+    /// The namespace of operations that name none.
+    namespace: &'a Namespace,
+    /// The index of the operation that is being read.
+    current: Option<usize>,
+}
+
+impl<'de> Visitor<'de> for &mut List<'_> {
+    type Value = Vec<Operation>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of operations in [ and ]")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self::Value, A::Error> {
+        let mut operations = Vec::new();
+        while let Some(operation) = items.next_element_seed(Item(self, operations.len()))? {
+            operations.push(operation);
+        }
+        if operations.is_empty() {
+            return Err(Error::custom("the list has no operations"));
+        }
+        Ok(operations)
+    }
+}
+
+/// Reads the operation with this index. Unlike a derived deserializer, it does not accept a list of field values.
+struct Item<'l, 'a>(&'l mut List<'a>, usize);
+
+impl<'de> DeserializeSeed<'de> for Item<'_, '_> {
+    type Value = Operation;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Operation, D::Error> {
+        self.0.current = Some(self.1);
+        deserializer.deserialize_map(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Item<'_, '_> {
+    type Value = Operation;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with \"op\" and \"key\"")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Operation, A::Error> {
+        let Self(list, index) = self;
+        if index >= MAX_OPERATIONS {
+            return Err(Error::custom(format!(
+                "a transaction has at most {MAX_OPERATIONS} operations"
+            )));
+        }
+        let fields = Fields::deserialize(MapAccessDeserializer::new(map))?;
+        let operation = fields.into_operation(list.namespace).map_err(Error::custom)?;
+        list.current = None;
+        Ok(operation)
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Fields {
+    op: String,
+    key: Bytes,
+    namespace: Option<Namespace>,
+    value: Option<Bytes>,
+    absent: Option<bool>,
+    present: Option<bool>,
+    version: Option<JsonVersion>,
+}
+
+impl Fields {
+    fn into_operation(self, default: &Namespace) -> Result<Operation, String> {
+        let namespace = self.namespace.unwrap_or_else(|| default.clone());
+        let (key, value) = (self.key.0, self.value.map(|value| value.0));
+        if key.is_empty() || key.len() > MAX_KEY_BYTES {
+            return Err(format!(
+                "the key has {} bytes; a key has 1 to {MAX_KEY_BYTES}",
+                key.len()
+            ));
+        }
+        if self.absent == Some(false) || self.present == Some(false) {
+            return Err("`absent` and `present` can only be true; use the other one, or omit the field".to_owned());
+        }
+        let conditions = [
+            self.absent.map(|_| Condition::Absent),
+            self.present.map(|_| Condition::Present),
+            self.version.map(|version| Condition::Version(version.0)),
+        ];
+        let mut conditions = conditions.into_iter().flatten();
+        match (self.op.as_str(), value) {
+            ("require", value) => {
+                let mut conditions = conditions.chain(value.map(Condition::Value));
+                match (conditions.next(), conditions.next()) {
+                    (Some(condition), None) => Ok(Operation::Require {
+                        namespace,
+                        key,
+                        condition,
+                    }),
+                    _ => Err("a require needs exactly one of `absent`, `present`, `value` and `version`".to_owned()),
+                }
+            }
+            (op @ ("put" | "delete"), _) if conditions.next().is_some() => Err(format!(
+                "a {op} has no condition; write the condition as a require before it"
+            )),
+            ("put", Some(value)) => Ok(Operation::Put { namespace, key, value }),
+            ("put", None) => Err("a put needs a `value`".to_owned()),
+            ("delete", None) => Ok(Operation::Delete { namespace, key }),
+            ("delete", Some(_)) => {
+                Err("a delete has no `value`; to check the value, add a require before it".to_owned())
+            }
+            (op, _) => Err(format!("unknown op `{op}`, expected `put`, `delete` or `require`")),
+        }
+    }
+}
+
+/// A key or a value: a string, or `{"hex": "..."}`.
+struct Bytes(Vec<u8>);
+
+impl<'de> Deserialize<'de> for Bytes {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(BytesVisitor).map(Self)
+    }
+}
+
+struct BytesVisitor;
+
+impl<'de> Visitor<'de> for BytesVisitor {
+    type Value = Vec<u8>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string in quotes, or {\"hex\": \"...\"}")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Vec<u8>, E> {
+        Ok(text.as_bytes().to_vec())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Vec<u8>, A::Error> {
+        let not_hex =
+            || Error::custom("an object here must be {\"hex\": \"...\"}; to store JSON, write it as a string");
+        if map.next_key::<String>()?.as_deref() != Some("hex") {
+            return Err(not_hex());
+        }
+        let digits: String = map.next_value()?;
+        if map.next_key::<String>()?.is_some() {
+            return Err(not_hex());
+        }
+        hex::decode(digits).map_err(|error| Error::custom(format!("`hex` is not hex: {error}")))
+    }
+}
+
+/// A version: `"HEIGHT.POSITION"`, or the object that `quipu get --output json` prints. A JSON number is refused,
+/// because 12.1 and 12.10 are the same number but different versions.
+struct JsonVersion(Version);
+
+impl<'de> Deserialize<'de> for JsonVersion {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(VersionVisitor).map(Self)
+    }
+}
+
+struct VersionVisitor;
+
+impl<'de> Visitor<'de> for VersionVisitor {
+    type Value = Version;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a version in quotes, like \"12.0\"")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Version, E> {
+        read_version(text).map_err(E::custom)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Version, A::Error> {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Parts {
+            height: serde_json::Value,
+            position: serde_json::Value,
+        }
+        let Parts { height, position } = Parts::deserialize(MapAccessDeserializer::new(map))?;
+        let [height, position] = [height, position].map(|part| match part {
+            serde_json::Value::String(digits) => digits,
+            other => other.to_string(),
+        });
+        self.visit_str(&format!("{height}.{position}"))
+    }
+}

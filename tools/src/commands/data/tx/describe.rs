@@ -1,0 +1,70 @@
+//! One-line descriptions of operations, for people.
+//!
+//! Keys and values are chosen by users, so they are escaped and long ones are shortened.
+
+use quipu_ledger::display::in_line;
+use quipu_ledger::operation::{Condition, Operation};
+use quipu_ledger::result::{Outcome, Reason};
+use quipu_node::client_protocol::Rejection;
+
+use crate::error::rejection_text;
+
+/// Keys and values are shortened to this many characters.
+const MAX_SHOWN_CHARS: usize = 100;
+
+/// The kind, key, namespace and condition of an operation, such as `require 'a' in default to be absent`.
+/// The value of a put is left out.
+pub(crate) fn operation(operation: &Operation) -> String {
+    let target = format!("{} in {}", quoted(operation.key()), operation.namespace());
+    match operation {
+        Operation::Put { .. } => format!("put {target}"),
+        Operation::Delete { .. } => format!("delete {target}"),
+        Operation::Require { condition, .. } => match condition {
+            Condition::Absent => format!("require {target} to be absent"),
+            Condition::Present => format!("require {target} to be present"),
+            Condition::Version(version) => format!("require {target} to have version {version}"),
+            Condition::Value(value) => format!("require {target} to have value {}", quoted(value)),
+        },
+    }
+}
+
+/// The index, from 0, of the operation that made a transaction fail. `None` if no single operation is the cause.
+pub(crate) const fn failed_operation(outcome: Outcome) -> Option<u32> {
+    match outcome {
+        Outcome::Failed(Reason::NotPermitted { operation } | Reason::RequirementFailed { operation }) => {
+            Some(operation)
+        }
+        _ => None,
+    }
+}
+
+/// Why a transaction with these operations failed, followed by the operation that failed if there is one.
+pub(crate) fn reason(reason: Reason, operations: &[Operation]) -> String {
+    reason.to_string() + &suffix(failed_operation(Outcome::Failed(reason)), operations)
+}
+
+/// Like [`reason`], for a transaction that a node rejected.
+pub(super) fn rejection(rejection: &Rejection, operations: &[Operation]) -> String {
+    let index = match rejection {
+        Rejection::NotPermitted { operation, .. } => Some(*operation),
+        _ => None,
+    };
+    rejection_text(rejection) + &suffix(index, operations)
+}
+
+/// A space and the operation at `index` in parentheses, or nothing if there is no such operation.
+pub(super) fn suffix(index: Option<u32>, operations: &[Operation]) -> String {
+    let failed = index.and_then(|index| operations.get(usize::try_from(index).ok()?));
+    failed
+        .map(|failed| format!(" ({})", operation(failed)))
+        .unwrap_or_default()
+}
+
+/// A key or value in quotes, escaped and shortened.
+pub(crate) fn quoted(bytes: &[u8]) -> String {
+    let text = in_line(bytes);
+    match text.char_indices().nth(MAX_SHOWN_CHARS) {
+        Some((end, _)) => format!("'{}...'", text.get(..end).unwrap_or_default()),
+        None => format!("'{text}'"),
+    }
+}

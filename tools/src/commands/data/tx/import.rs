@@ -1,0 +1,205 @@
+//! `tx import`: one signed transaction for each record of a file. Records with the same key are sent in file order.
+//!
+//! The whole input is checked before anything is sent. The `--save` file holds a transaction for each record from the
+//! first on, so `--resume` continues an interrupted import without signing a record twice.
+
+pub(super) mod entries;
+pub(super) mod survey;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::transaction::SignedTransaction;
+
+use self::entries::Entries;
+use self::survey::Survey;
+use super::pipeline::{Content, Delivery, Parcel};
+use super::signed_file::{Reader, Writer};
+use super::submit::executed_before;
+use super::wait::Wait;
+use crate::cli::{Global, Identity, path_parser};
+use crate::error::{Exit, Failure};
+use crate::output::Output;
+use crate::output::format::{read_duration, read_namespace};
+use crate::output::progress::Progress;
+use crate::records::{Input, ReadOptions};
+use crate::rpc::signer::Signer;
+use crate::session::{BULK_TIMEOUT, Session};
+
+/// Create and send one signed transaction for each record of a CSV, NDJSON or JSON file.
+#[derive(Args, Debug)]
+pub(crate) struct Import {
+    /// The file to import, which may be gzipped, or - for standard input.
+    file: PathBuf,
+    /// The field to use as the key.
+    #[arg(long = "key", value_name = "FIELD")]
+    field: String,
+    /// The field to use as the value (default: the whole record).
+    #[arg(long = "value", value_name = "FIELD")]
+    value: Option<String>,
+    /// Check the file and show how it would be read, but send nothing. Needs no network and no member's key.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    read: ReadOptions,
+    /// The namespace to write to.
+    #[arg(long, default_value = "default", value_parser = read_namespace)]
+    namespace: Namespace,
+    /// Save the signed transactions to this file; each is on disk before it is sent. `tx submit` can resend them.
+    #[arg(long, value_name = "FILE")]
+    save: Option<PathBuf>,
+    /// Resume an interrupted import that used the same --save file.
+    #[arg(long, requires = "save")]
+    resume: bool,
+    /// Each transaction expires this long after it is signed (default: half of the network's maximum lifetime).
+    #[arg(long, value_name = "TIME", value_parser = read_duration)]
+    expires_in: Option<Duration>,
+    #[command(flatten)]
+    wait: Wait,
+    /// The key file of a member (default for a development network: its client.key).
+    #[arg(long, value_name = "FILE", value_parser = path_parser(), env = "QUIPU_KEY", hide_env_values = true)]
+    identity: Option<PathBuf>,
+}
+
+impl Import {
+    pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        if self.dry_run {
+            let survey = self.survey(&Input::open(&self.file)?, output)?;
+            return output.data(&survey.json(), survey.text());
+        }
+        let session = Session::open(
+            global,
+            &Identity {
+                key: self.identity.clone(),
+            },
+        )?;
+        self.wait.check(&session)?;
+        let mut signer = Signer::new(&session, self.expires_in);
+        let input = Input::open(&self.file)?;
+        let survey = self.survey(&input, output)?;
+        let (save, kept) = self.keep(&session)?;
+        let source = self.source(&input, &session, kept)?;
+        let (summary, result, waited) = session.run(async {
+            let before = if kept > 0 {
+                Some(executed_before(&session, global.timeout).await?)
+            } else {
+                None
+            };
+            signer.follow_chain_time(&session, output).await;
+            let mut delivery = Delivery {
+                client: session.client.clone(),
+                wait: global.timeout.unwrap_or(BULK_TIMEOUT),
+                signer,
+                save,
+                before,
+                progress: Progress::new(output, "importing", survey.records),
+            };
+            let (summary, result) = delivery.run(source).await;
+            Ok((summary, result, self.wait.all(&session, global).await?))
+        })?;
+        output.done(
+            &survey.add_to(waited.add_to(summary.json())),
+            waited.text(summary.text()),
+            summary.text(),
+        )?;
+        result.map_err(|failure| self.broken_off(failure))?;
+        summary.verdict()?;
+        waited.verdict()
+    }
+
+    fn entries(&self, input: &Input) -> Result<Entries, Failure> {
+        Entries::open(input, &self.read, &self.field, self.value.as_deref())
+    }
+
+    /// Checks the whole input, and prints the notes and warnings about it.
+    fn survey(&self, input: &Input, output: Output) -> Result<Survey, Failure> {
+        let spinner = Progress::spinner(output, "checking");
+        let survey = Survey::run(input, self.entries(input)?, &self.namespace)?;
+        drop(spinner);
+        survey.findings.show(output);
+        Ok(survey)
+    }
+
+    /// The file to save to, and how many transactions it has already.
+    fn keep(&self, session: &Session) -> Result<(Option<Writer>, u64), Failure> {
+        let network = session.genesis.network_id();
+        match &self.save {
+            Some(path) if self.resume && path.exists() => {
+                let (writer, kept) = Writer::resume(path, network)?;
+                Ok((Some(writer), kept))
+            }
+            Some(path) => Writer::create(path, network).map(|writer| (Some(writer), 0)),
+            None => Ok((None, 0)),
+        }
+    }
+
+    /// What was signed before, then the records that were not.
+    fn source(
+        &self,
+        input: &Input,
+        session: &Session,
+        kept: u64,
+    ) -> Result<Box<dyn Iterator<Item = Result<Parcel, Failure>> + Send>, Failure> {
+        let (file, namespace) = (input.name().to_owned(), self.namespace.clone());
+        let mut saved = match &self.save {
+            Some(path) if kept > 0 => Some(Reader::open(path, session.genesis.network_id())?),
+            _ => None,
+        };
+        let mut left = kept;
+        let parcels = self.entries(input)?.map(move |record| {
+            let record = record?;
+            let line = record.line;
+            let label = format!("line {line}");
+            let wish = record.into_operations(&namespace);
+            let Some(reader) = saved.as_mut().filter(|_| left > 0) else {
+                return Ok(Parcel {
+                    label,
+                    content: Content::Wish(wish),
+                });
+            };
+            left = left.saturating_sub(1);
+            let missing = || {
+                Err(Failure::general(
+                    "resume",
+                    "the saved file has become shorter while it was read",
+                ))
+            };
+            let transaction: SignedTransaction = reader.next().unwrap_or_else(missing)?;
+            if transaction.body().operations != wish {
+                let text = format!("{}: line {line} is not what was signed for it before", file.display());
+                return Err(Failure::general("resume", text)
+                    .hint("resume with the file and options of the import that broke off"));
+            }
+            Ok(Parcel {
+                label,
+                content: Content::Signed(transaction),
+            })
+        });
+        Ok(Box::new(parcels))
+    }
+
+    /// What to do after an import that broke off.
+    fn broken_off(&self, failure: Failure) -> Failure {
+        if failure.exit != Exit::Unavailable {
+            return failure;
+        }
+        match &self.save {
+            Some(save) => {
+                let hint = format!(
+                    "go on with the same command and --resume: what is in {} is sent again, executed once, and the \
+                     rest follows",
+                    save.display()
+                );
+                failure.hint(hint)
+            }
+            None => {
+                let first = failure.hint.clone();
+                failure.hint(format!(
+                    "{first}; with --save FILE an import can go on where it broke off (--resume)"
+                ))
+            }
+        }
+    }
+}

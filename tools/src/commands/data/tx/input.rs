@@ -1,0 +1,41 @@
+//! Files that a transaction is made from. The path `-` is standard input.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use quipu_ledger::display::in_line;
+use quipu_node::client::file_hash;
+
+use crate::error::Failure;
+
+/// The input as messages name it, with control characters escaped.
+pub(crate) fn name(path: &Path) -> String {
+    if path == "-" {
+        "standard input".to_owned()
+    } else {
+        in_line(path.to_string_lossy().as_bytes())
+    }
+}
+
+/// Reads the whole input. Returns `None`, without reading the rest, if it has more than `max_bytes`.
+pub(super) fn read(path: &Path, max_bytes: usize) -> Result<Option<Vec<u8>>, Failure> {
+    let limit = u64::try_from(max_bytes).unwrap_or(u64::MAX).saturating_add(1);
+    let mut bytes = Vec::new();
+    consume(path, |input| input.take(limit).read_to_end(&mut bytes))?;
+    Ok((bytes.len() <= max_bytes).then_some(bytes))
+}
+
+/// The hash of the input, in the form that is stored in the ledger.
+pub(crate) fn hash(path: &Path) -> Result<String, Failure> {
+    consume(path, file_hash)
+}
+
+fn consume<T>(path: &Path, read: impl FnOnce(Box<dyn Read>) -> io::Result<T>) -> Result<T, Failure> {
+    let result = if path == "-" {
+        read(Box::new(io::stdin()))
+    } else {
+        File::open(path).and_then(|file| read(Box::new(file)))
+    };
+    result.map_err(|error| Failure::file(path, "read", &error))
+}

@@ -1,0 +1,163 @@
+//! Signs one transaction, and either sends it and reports its outcome or, offline, only saves it.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use quipu_crypto::id::{TimeMs, TransactionId};
+use quipu_ledger::operation::Operation;
+use quipu_ledger::transaction::SignedTransaction;
+use quipu_node::client_protocol::Rejection;
+use quipu_node::clock;
+use serde_json::json;
+
+use super::signed_file::Writer;
+use super::wait::{Wait, Waited};
+use super::{describe, outcome_text, receipt_done, receipt_json, without_effect};
+use crate::cli::{Global, Identity};
+use crate::error::{Exit, Failure};
+use crate::output::Output;
+use crate::output::format::{read_duration, time_text};
+use crate::rpc::chain_time;
+use crate::rpc::signer::Signer;
+use crate::rpc::submit::{Fate, settle_as};
+use crate::session::{SUBMIT_TIMEOUT, Session};
+
+/// Options shared by `tx put`, `tx delete` and `tx apply`.
+#[derive(Args, Debug)]
+pub(super) struct Sending {
+    /// A note for the sender's own use, stored permanently in the chain; at most 1024 bytes.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    memo: String,
+    /// The transaction expires this long from now (default: half of the network's maximum lifetime, or nine tenths of
+    /// it with --offline). Nodes accept it only within the maximum lifetime before its expiry.
+    #[arg(long, value_name = "TIME", value_parser = read_duration)]
+    expires_in: Option<Duration>,
+    /// Save the signed transaction to this new file before sending it, for use with `tx show FILE` and
+    /// `tx submit FILE`.
+    #[arg(long, value_name = "FILE")]
+    save: Option<PathBuf>,
+    /// Only sign and save the transaction, without contacting any node. Needs just the genesis file (--network) and
+    /// the key. Send the saved file with `tx submit`.
+    #[arg(long, requires = "save", conflicts_with = "level")]
+    offline: bool,
+    #[command(flatten)]
+    wait: Wait,
+    #[command(flatten)]
+    identity: Identity,
+}
+
+impl Sending {
+    pub(super) fn run(&self, global: &Global, output: Output, operations: &[Operation]) -> Result<(), Failure> {
+        // Opening a session only reads files. It connects at its first call.
+        let session = Session::open(global, &self.identity)?;
+        if let (true, Some(path)) = (self.offline, &self.save) {
+            return self.sign_offline(&session, output, operations, path);
+        }
+        self.wait.check(&session)?;
+        let (id, fate, waited) = session.run(async {
+            let (id, fate) = self.send(&session, global, output, operations).await?;
+            let waited = match &fate {
+                Fate::Executed(receipt) => self.wait.block(&session, global, receipt.version.height).await?,
+                Fate::Rejected(_) | Fate::Never => Waited::NotAsked,
+            };
+            Ok((id, fate, waited))
+        })?;
+        match fate {
+            Fate::Executed(receipt) => {
+                let (json, text) = (receipt_json(&receipt), outcome_text(&receipt, operations));
+                output.done(&waited.add_to(json), waited.text(text), receipt_done(&receipt))?;
+                without_effect(&receipt, operations)?;
+                waited.verdict()
+            }
+            Fate::Rejected(rejection) => Err(Failure {
+                message: describe::rejection(&rejection, operations),
+                ..rejection.into()
+            }),
+            Fate::Never => Err(Failure::new(
+                Exit::Rejected,
+                "expired",
+                format!("transaction {id} expired before it was executed, and never will be"),
+            )),
+        }
+    }
+
+    /// Signs the transaction, and saves it if a file was given.
+    fn sign(&self, session: &Session, signer: &Signer, operations: &[Operation]) -> Result<SignedTransaction, Failure> {
+        let transaction = signer.sign(operations.to_vec(), self.memo.as_bytes().to_vec())?;
+        if let Some(path) = &self.save {
+            Writer::create(path, session.genesis.network_id())?.append(std::slice::from_ref(&transaction))?;
+        }
+        Ok(transaction)
+    }
+
+    /// Signs and saves the transaction, and reports the period in which nodes accept it.
+    fn sign_offline(
+        &self,
+        session: &Session,
+        output: Output,
+        operations: &[Operation],
+        path: &Path,
+    ) -> Result<(), Failure> {
+        let max_lifetime_ms = session.genesis.membership().parameters.max_lifetime_ms;
+        // Carrying the file takes time. The remaining tenth allows for a clock that is ahead of the nodes' clocks.
+        let default = Duration::from_millis(max_lifetime_ms.saturating_sub(max_lifetime_ms / 10));
+        let signer = Signer::new(session, Some(self.expires_in.unwrap_or(default)));
+        let transaction = self.sign(session, &signer, operations)?;
+        let (id, expires_at, file) = (transaction.id(), transaction.body().expires_at, path.display());
+        let valid_from = TimeMs(expires_at.get().saturating_sub(max_lifetime_ms));
+        let json = json!({
+            "id": id.to_string(),
+            "status": "signed",
+            "file": file.to_string(),
+            "valid_from": valid_from.to_string(),
+            "expires_at": expires_at.to_string(),
+        });
+        let text = format!("{id}  signed, not sent  saved in {file}");
+        output.done(&json, text, format!("transaction {id} was saved in {file}"))?;
+        let until = time_text(expires_at);
+        output.note(if valid_from > clock::wall() {
+            format!(
+                "send it with `quipu tx submit` between {} and {until}",
+                time_text(valid_from)
+            )
+        } else {
+            format!("send it with `quipu tx submit` before {until}")
+        });
+        Ok(())
+    }
+
+    /// Signs, saves and sends the transaction. It is signed a second time only if the first can never be executed,
+    /// because a certified block is past its expiry. One whose expiry is too far ahead becomes valid later, so the
+    /// maximum lifetime is looked up before signing.
+    async fn send(
+        &self,
+        session: &Session,
+        global: &Global,
+        output: Output,
+        operations: &[Operation],
+    ) -> Result<(TransactionId, Fate), Failure> {
+        let (started, timeout) = (Instant::now(), global.timeout.unwrap_or(SUBMIT_TIMEOUT));
+        let mut signer = Signer::new(session, self.expires_in);
+        let lookup_wait = timeout.checked_div(4).unwrap_or_default().min(chain_time::WAIT);
+        signer.follow_max_lifetime(session, lookup_wait).await;
+        let wait = timeout.saturating_sub(started.elapsed());
+        let send = async |signer: &Signer| {
+            let transaction = self.sign(session, signer, operations)?;
+            let fate = settle_as(&session.client, &transaction, wait, true).await?;
+            Ok::<_, Failure>((transaction, fate))
+        };
+        let (mut transaction, mut fate) = send(&signer).await?;
+        let expires_at = transaction.body().expires_at;
+        if matches!(fate, Fate::Rejected(Rejection::Expired { .. }))
+            && clock::wall() < expires_at
+            && signer.follow_chain_time(session, output).await >= Some(expires_at)
+        {
+            if let Some(path) = &self.save {
+                std::fs::remove_file(path).map_err(|error| Failure::file(path, "replace", &error))?;
+            }
+            (transaction, fate) = send(&signer).await?;
+        }
+        Ok((transaction.id(), fate))
+    }
+}

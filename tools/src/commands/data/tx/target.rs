@@ -1,0 +1,61 @@
+//! The key that `tx put` and `tx delete` change, and the condition for the change.
+
+use clap::Args;
+use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
+
+use crate::error::Failure;
+use crate::output::format::{read_bytes, read_namespace, read_version};
+
+/// The key to change, and at most one condition on it.
+#[derive(Args, Debug)]
+pub(super) struct Target {
+    /// The key to change.
+    key: String,
+    /// The namespace to write to.
+    #[arg(long, default_value = "default", value_parser = read_namespace)]
+    namespace: Namespace,
+    /// Key and value are given in hex.
+    #[arg(long)]
+    pub(super) hex: bool,
+    /// Write only if the key has no value.
+    #[arg(long, group = "condition")]
+    if_absent: bool,
+    /// Write only if the key has a value.
+    #[arg(long, group = "condition")]
+    if_present: bool,
+    /// Write only if the key's current value has this version.
+    #[arg(long, group = "condition", value_name = "HEIGHT.POSITION", value_parser = read_version)]
+    if_version: Option<Version>,
+    /// Write only if the key has this value.
+    #[arg(long, group = "condition", value_name = "VALUE")]
+    if_value: Option<String>,
+}
+
+impl Target {
+    /// The `require` for the condition, if there is one, followed by the operation that `write` makes.
+    pub(super) fn operations(
+        &self,
+        write: impl FnOnce(Namespace, Vec<u8>) -> Operation,
+    ) -> Result<Vec<Operation>, Failure> {
+        let key = read_bytes(&self.key, self.hex)?;
+        let require = self.condition()?.map(|condition| Operation::Require {
+            namespace: self.namespace.clone(),
+            key: key.clone(),
+            condition,
+        });
+        Ok(require
+            .into_iter()
+            .chain([write(self.namespace.clone(), key)])
+            .collect())
+    }
+
+    fn condition(&self) -> Result<Option<Condition>, Failure> {
+        Ok(match (&self.if_version, &self.if_value) {
+            _ if self.if_absent => Some(Condition::Absent),
+            _ if self.if_present => Some(Condition::Present),
+            (Some(version), _) => Some(Condition::Version(*version)),
+            (_, Some(value)) => Some(Condition::Value(read_bytes(value, self.hex)?)),
+            (None, None) => None,
+        })
+    }
+}

@@ -1,0 +1,11 @@
+//! HEADER
+
+pub(crate) mod genesis;
+pub(crate) mod key;
+pub(crate) mod member;
+pub(crate) mod namespace;
+pub(crate) mod node;
+pub(crate) mod organisation;
+pub(crate) mod parameter;
+pub(crate) mod reconfigure;
+pub(crate) mod request;

@@ -1,0 +1,84 @@
+//! Keeps `genesis organisation`: the public file that an organisation hands over.
+//!
+//! Invariant: of key files only the public halves are taken; what is wrong is told before the file is written.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use quipu_genesis::{NodeFile, OrganisationFile};
+use quipu_ledger::membership::NodeRole;
+use serde_json::json;
+
+use crate::error::Failure;
+use crate::output::Output;
+use crate::session::passphrase::public_key;
+
+/// Write an organisation's public file, for the genesis or `organisation add`: its administrator, members and nodes.
+#[derive(Args, Debug)]
+pub(crate) struct Organisation {
+    /// The organisation's name, unique in the network.
+    name: String,
+    /// The administrator's public key: 64 hex digits, a public key file (PEM or hex), or a private key file.
+    #[arg(long, value_name = "FILE|HEX")]
+    administrator: String,
+    /// A member who may send transactions, with optional roles: NAME=KEY or NAME=KEY:ROLE,ROLE, where KEY is given as
+    /// for --administrator.
+    #[arg(long = "member", value_name = "NAME=KEY[:ROLES]")]
+    members: Vec<String>,
+    /// The public file of a voting node, as written by `quipu-node init`.
+    #[arg(long = "node", value_name = "FILE")]
+    nodes: Vec<PathBuf>,
+    /// The public file of a learner, a node that replicates the chain but does not vote.
+    #[arg(long = "learner", value_name = "FILE")]
+    learners: Vec<PathBuf>,
+    /// The file to create.
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+}
+
+impl Organisation {
+    pub(super) fn run(&self, output: Output) -> Result<(), Failure> {
+        let mut file = OrganisationFile::new(&self.name, public_key(&self.administrator)?);
+        for member in &self.members {
+            let (name, key, roles) = parts(member)?;
+            file = file.with_member(name, public_key(key)?, &roles);
+        }
+        for (paths, role) in [(&self.nodes, NodeRole::Voter), (&self.learners, NodeRole::Learner)] {
+            for path in paths {
+                file = file.with_node(NodeFile::read(path)?, role);
+            }
+        }
+        let findings: Vec<String> = file.check().iter().map(ToString::to_string).collect();
+        if !findings.is_empty() {
+            let text = format!("{} is not written:\n{}", self.out.display(), findings.join("\n"));
+            return Err(Failure::general("unsound", text));
+        }
+        file.write(&self.out)?;
+        let json = json!({
+            "organisation": file.name,
+            "file": self.out,
+            "administrator": file.key.to_string(),
+            "members": file.members.len().to_string(),
+            "nodes": file.nodes.len().to_string(),
+        });
+        let text = format!(
+            "{}: organisation {} with {} members and {} nodes; hand it over to whoever assembles the genesis, or to \
+             an administrator for `quipu organisation add`",
+            self.out.display(),
+            file.name,
+            file.members.len(),
+            file.nodes.len()
+        );
+        output.data(&json, text)
+    }
+}
+
+/// Name, key and roles of `NAME=KEY[:ROLE,ROLE]`.
+fn parts(member: &str) -> Result<(&str, &str, Vec<&str>), Failure> {
+    let (name, rest) = member.split_once('=').ok_or_else(|| {
+        Failure::usage(format!("--member '{member}' is not NAME=KEY or NAME=KEY:ROLE,ROLE"))
+            .hint("for example --member clerk=clerk.key:writer")
+    })?;
+    let (key, roles) = rest.rsplit_once(':').unwrap_or((rest, ""));
+    Ok((name, key, roles.split(',').filter(|role| !role.is_empty()).collect()))
+}

@@ -1,0 +1,227 @@
+//! Keeps `member`: who may send transactions. Each verb asks for another membership; `change` carries it out.
+
+mod file;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args, Subcommand};
+use comfy_table::Table;
+use quipu_genesis::limits::MAX_ROLES;
+use quipu_genesis::text::check_name;
+use quipu_ledger::membership::{Member as Listed, Membership};
+use serde_json::{Value, json};
+
+use crate::cli::{Global, Identity};
+use crate::commands::governance::genesis::table;
+use crate::commands::governance::reconfigure::{Approvers, Asking, InForce, printable};
+use crate::error::Failure;
+use crate::output::Output;
+use crate::records::ReadOptions;
+use crate::session::passphrase;
+
+/// Manage members, the accounts that may send transactions: list, add, set roles, revoke, rotate keys.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Member {
+    /// List the members and their roles.
+    List(List),
+    /// Add a member, or all members in a file, allowing them to send transactions.
+    Add(Add),
+    /// Replace the roles of a member.
+    SetRoles(SetRoles),
+    /// Revoke members, so that they can no longer send transactions.
+    Revoke(Revoke),
+    /// Change the key of a member.
+    Rotate(Rotate),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct List {
+    #[command(flatten)]
+    identity: Identity,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Add {
+    /// The member's name, unique in the network.
+    #[arg(required_unless_present = "file")]
+    name: Option<String>,
+    /// The member's public key: 64 hex digits, a public key file (PEM or hex), or a private key file.
+    #[arg(value_name = "FILE|HEX", required_unless_present = "file")]
+    member_key: Option<String>,
+    /// Add all members in this CSV or JSON file in one change. Its fields are name, key (hex, or a public key file)
+    /// and optionally roles and organisation; --role and --organisation apply to rows that leave those empty.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["name", "member_key"])]
+    file: Option<PathBuf>,
+    /// A role for the member; namespace permissions are granted to roles. Can be repeated.
+    #[arg(long = "role", value_name = "ROLE")]
+    roles: Vec<String>,
+    /// The organisation responsible for the member (default: that of the first administrator).
+    #[arg(long, value_name = "NAME")]
+    organisation: Option<String>,
+    #[command(flatten)]
+    asking: Asking,
+    #[command(flatten, next_help_heading = "How to read --file")]
+    format: ReadOptions,
+}
+
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("new_roles").required(true).args(["roles", "role_options", "none"]))]
+pub(crate) struct SetRoles {
+    /// The member's name.
+    name: String,
+    /// All roles that the member is to have, separated by commas or spaces.
+    roles: Vec<String>,
+    /// A role, as an option instead of an argument. Can be repeated.
+    #[arg(long = "role", value_name = "ROLE")]
+    role_options: Vec<String>,
+    /// Remove all roles.
+    #[arg(long)]
+    none: bool,
+    #[command(flatten)]
+    asking: Asking,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Revoke {
+    /// Names of the members to revoke.
+    #[arg(required = true)]
+    names: Vec<String>,
+    #[command(flatten)]
+    asking: Asking,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Rotate {
+    /// The member's name.
+    name: String,
+    /// The new public key: 64 hex digits, a public key file (PEM or hex), or a private key file.
+    #[arg(value_name = "FILE|HEX")]
+    member_key: String,
+    #[command(flatten)]
+    asking: Asking,
+}
+
+impl Member {
+    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        match self {
+            Self::List(list) => list.run(global, output),
+            Self::Add(add) => add.run(global, output),
+            Self::SetRoles(set) => set.run(global, output),
+            Self::Revoke(revoke) => revoke.asking.ask(global, output, |membership, _| {
+                revoke.names.iter().try_for_each(|name| {
+                    let key = find(membership, name)?.key;
+                    membership.members.retain(|member| member.key != key);
+                    Ok(())
+                })
+            }),
+            Self::Rotate(rotate) => {
+                let key = passphrase::public_key(&rotate.member_key)?;
+                rotate.asking.ask(global, output, |membership, _| {
+                    find(membership, &rotate.name)?.key = key;
+                    Ok(())
+                })
+            }
+        }
+    }
+}
+
+/// Returns the member called `name`, or an error that says how to list them.
+pub(crate) fn find<'m>(membership: &'m mut Membership, name: &str) -> Result<&'m mut Listed, Failure> {
+    let found = membership.members.iter_mut().find(|member| member.name == name);
+    found.ok_or_else(|| {
+        Failure::usage(format!("there is no member '{}' in this network", printable(name)))
+            .hint("`quipu member list` lists them")
+    })
+}
+
+/// Parses at most [`MAX_ROLES`] roles, separated by commas, semicolons or white space. Returns them sorted and unique.
+fn read_roles(text: &str) -> Result<Vec<String>, String> {
+    let roles = text.split(|letter: char| matches!(letter, ',' | ';') || letter.is_whitespace());
+    let roles: BTreeSet<&str> = roles.filter(|role| !role.is_empty()).collect();
+    if roles.len() > MAX_ROLES {
+        return Err(format!("there are {} roles, but the limit is {MAX_ROLES}", roles.len()));
+    }
+    let checked = roles.into_iter().map(|role| check_name(role).map(|()| role.to_owned()));
+    checked
+        .collect::<Result<_, _>>()
+        .map_err(|problem| format!("the role {problem}"))
+}
+
+impl Add {
+    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        match (&self.file, &self.name, &self.member_key) {
+            (Some(path), ..) => self.add_file(global, output, path),
+            (None, Some(name), Some(key)) => self.add_one(global, output, name, key),
+            (None, ..) => Err(Failure::usage("give a name and a key, or --file")),
+        }
+    }
+
+    fn add_one(&self, global: &Global, output: Output, name: &str, key: &str) -> Result<(), Failure> {
+        let key = passphrase::public_key(key)?;
+        self.asking.ask(global, output, |membership, approvers| {
+            membership.members.push(Listed {
+                key,
+                name: name.to_owned(),
+                organisation: self.organisation(membership, approvers)?,
+                roles: self.roles.clone(),
+            });
+            Ok(())
+        })
+    }
+
+    fn add_file(&self, global: &Global, output: Output, path: &Path) -> Result<(), Failure> {
+        let roles = read_roles(&self.roles.join(",")).map_err(Failure::usage)?;
+        let file = file::MembersFile::read(path, &self.format)?;
+        self.asking.ask_with(global, output, async |membership, approvers, _| {
+            let organisation = self.organisation(membership, approvers)?;
+            file.add_to(membership, &organisation, &roles)
+        })
+    }
+
+    fn organisation(&self, membership: &Membership, approvers: &Approvers) -> Result<String, Failure> {
+        let organisation = self.organisation.clone().or_else(|| approvers.organisation(membership));
+        organisation.ok_or_else(|| Failure::usage("say who answers for it with --organisation"))
+    }
+}
+
+impl SetRoles {
+    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        let given = [self.roles.join(","), self.role_options.join(",")].join(",");
+        let roles = read_roles(&given).map_err(Failure::usage)?;
+        if roles.is_empty() && !self.none {
+            return Err(Failure::usage("no role was given").hint("to remove all roles, use --none"));
+        }
+        self.asking.ask(global, output, |membership, _| {
+            find(membership, &self.name)?.roles = roles;
+            Ok(())
+        })
+    }
+}
+
+impl List {
+    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        let InForce { block, mut membership } = InForce::fetch(global, &self.identity)?;
+        membership.members.sort_by(|left, right| left.name.cmp(&right.name));
+        let height = block.header().height;
+        let mut rows: Table = table(&["member", "organisation", "roles", "key"]);
+        for member in &membership.members {
+            rows.add_row([
+                printable(&member.name),
+                printable(&member.organisation),
+                printable(&member.roles.join(",")),
+                member.key.to_string(),
+            ]);
+        }
+        let members = membership.members.iter().map(|member| {
+            json!({
+                "name": member.name,
+                "organisation": member.organisation,
+                "roles": member.roles,
+                "key": member.key.to_string(),
+            })
+        });
+        let json = json!({"height": height.to_string(), "members": members.collect::<Vec<Value>>()});
+        output.data(&json, format!("membership block {height}\n{}", rows.trim_fmt()))
+    }
+}

@@ -1,0 +1,298 @@
+//! The file of `quipu member add --file`: one member in each row. The reader of `tx import` handles the formats.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use quipu_crypto::key::PublicKey;
+use quipu_crypto::key_file;
+use quipu_genesis::text::check_name;
+use quipu_ledger::limits::MAX_MEMBERS;
+use quipu_ledger::membership::{Member, Membership};
+use serde_json::Value;
+
+use super::read_roles;
+use crate::commands::governance::reconfigure::{key_holder, printable};
+use crate::error::Failure;
+use crate::records::{Findings, Input, Problem, ReadOptions, Row, Rows, quoted};
+
+/// Longest value of a field, in bytes. It is enough for the most roles that a member can have, and for any path.
+const MAX_FIELD_BYTES: usize = 8 * 1024;
+
+/// The rows of a members file, each valid by itself.
+pub(super) struct MembersFile {
+    input: Input,
+    /// Each member with its line. The organisation and the roles are empty if the row does not give them.
+    rows: Vec<(u64, Member)>,
+    findings: Findings,
+}
+
+impl MembersFile {
+    /// Reads from 1 to [`MAX_MEMBERS`] rows.
+    pub(super) fn read(path: &Path, options: &ReadOptions) -> Result<Self, Failure> {
+        let input = Input::open(path)?;
+        let folder = path.parent().unwrap_or(path);
+        let mut reader = Rows::open(&input, options, "name")?;
+        let mut rows = Vec::new();
+        for row in &mut reader {
+            let row = row?;
+            let line = row.line;
+            let refuse = |text: String| input.refuse(Problem::at(line, printable(&text)));
+            if rows.len() == MAX_MEMBERS {
+                return Err(refuse(format!("is one member too many: the limit is {MAX_MEMBERS}")));
+            }
+            rows.push((line, read_member(row, folder).map_err(refuse)?));
+        }
+        if rows.is_empty() {
+            let advice = "write a header such as name,key,roles and one row for each member";
+            return Err(input.refuse(Problem::whole("has no members").advise(advice)));
+        }
+        let findings = reader.findings().clone();
+        Ok(Self { input, rows, findings })
+    }
+
+    /// Adds the members, with `organisation` and `roles` as defaults. Returns warnings.
+    pub(super) fn add_to(
+        mut self,
+        membership: &mut Membership,
+        organisation: &str,
+        roles: &[String],
+    ) -> Result<Vec<String>, Failure> {
+        // The lines of the members added so far, by key.
+        let mut lines: BTreeMap<PublicKey, u64> = BTreeMap::new();
+        for (line, mut member) in self.rows {
+            if member.organisation.is_empty() {
+                organisation.clone_into(&mut member.organisation);
+            }
+            if member.roles.is_empty() {
+                member.roles = roles.to_vec();
+            }
+            if membership.members.contains(&member) {
+                let text = "repeats an earlier row or an existing member; skipped";
+                self.findings.warn_at(line, text);
+                continue;
+            }
+            if let Some(text) = conflict(membership, &lines, &member) {
+                return Err(self.input.refuse(Problem::at(line, printable(&text))));
+            }
+            lines.insert(member.key, line);
+            membership.members.push(member);
+        }
+        Ok([self.findings.notes(), &self.findings.warnings()].concat())
+    }
+}
+
+/// Why `member` cannot be added, as the rest of the sentence "line N ...".
+fn conflict(membership: &Membership, lines: &BTreeMap<PublicKey, u64>, member: &Member) -> Option<String> {
+    let place = |key| {
+        lines
+            .get(key)
+            .map_or("the network".to_owned(), |line| format!("line {line}"))
+    };
+    if let Some(other) = membership.members.iter().find(|other| other.name == member.name) {
+        let (name, place) = (&member.name, place(&other.key));
+        return Some(format!(
+            "names '{name}', who is in {place} with another key, organisation or roles"
+        ));
+    }
+    if let Some(holder) = key_holder(membership, &member.key) {
+        return Some(format!("has the key of {holder} in {}", place(&member.key)));
+    }
+    let is_known = membership
+        .organisations
+        .iter()
+        .any(|listed| listed.name == member.organisation);
+    (!is_known).then(|| {
+        format!(
+            "names the organisation {}, which does not exist",
+            quoted(&member.organisation)
+        )
+    })
+}
+
+/// An error is the rest of the sentence "line N ...".
+fn read_member(row: Row, folder: &Path) -> Result<Member, String> {
+    let mut fields = read_fields(row)?;
+    let mut take = |field| fields.remove(field).unwrap_or_default();
+    let invalid = |problem| format!("is not valid: {problem}");
+    let name = take("name");
+    check_name(&name).map_err(|problem| invalid(problem.to_string()))?;
+    Ok(Member {
+        name,
+        key: read_key(&take("key"), folder)?,
+        organisation: take("organisation"),
+        roles: read_roles(&take("roles")).map_err(invalid)?,
+    })
+}
+
+/// The row's values without surrounding white space. An unknown field is refused: if a misspelt `organisation` were
+/// ignored, the members would get the rights of the default organisation.
+fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, String> {
+    let object: BTreeMap<String, Value> =
+        serde_json::from_str(&row.into_json()).map_err(|error| format!("is not a JSON object: {error}"))?;
+    let mut fields = BTreeMap::new();
+    for (name, value) in object {
+        let field = match name.trim().to_lowercase().as_str() {
+            "name" => "name",
+            "key" => "key",
+            "roles" | "role" => "roles",
+            "organisation" | "organization" => "organisation",
+            _ => {
+                let name = quoted(&name);
+                return Err(format!(
+                    "has the field {name}; only name, key, roles and organisation are known"
+                ));
+            }
+        };
+        let text = match &value {
+            Value::Null => Some(String::new()),
+            Value::Array(items) if field == "roles" => {
+                let roles: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
+                roles.map(|roles| roles.join(","))
+            }
+            other => other.as_str().map(|text| text.trim().to_owned()),
+        };
+        let text = text.filter(|text| text.len() <= MAX_FIELD_BYTES);
+        let text =
+            text.ok_or_else(|| format!("has a field {field} that is not text of up to {MAX_FIELD_BYTES} bytes"))?;
+        if fields.insert(field, text).is_some() {
+            return Err(format!("has the field {field} twice"));
+        }
+    }
+    Ok(fields)
+}
+
+/// Reads hex digits or a public key file. The file may come from another party, so it cannot open a private key.
+fn read_key(text: &str, folder: &Path) -> Result<PublicKey, String> {
+    let path = folder.join(text);
+    let key = match text.to_ascii_lowercase().parse::<PublicKey>() {
+        Ok(key) => key,
+        Err(_) if text.is_empty() => return Err("has no key".to_owned()),
+        Err(_) if !path.is_file() => {
+            return Err(format!(
+                "has the key {}, which is neither 64 hex digits nor a file",
+                quoted(text)
+            ));
+        }
+        Err(_) => key_file::read_public(&path)
+            .map_err(|error| format!("names an unusable key file: {error}"))?
+            .ok_or_else(|| {
+                format!(
+                    "names the private key {}; use the output of `quipu key show`",
+                    quoted(text)
+                )
+            })?,
+    };
+    key.check_enrolment()
+        .map_err(|error| format!("has an unusable key: {error}"))?;
+    Ok(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::commands::governance::reconfigure::fixture::{key, membership};
+
+    /// Adds a file to the fixture; K1 to K9 in it stand for keys. Returns the new members and the warnings.
+    fn add(text: &str) -> Result<(Vec<Member>, Vec<String>), String> {
+        let text = (1..=9).fold(text.to_owned(), |text, number| {
+            text.replace(&format!("K{number}"), &key(number).to_string())
+        });
+        let dir = tempfile::tempdir().unwrap();
+        let (path, mut membership) = (dir.path().join("members"), membership());
+        std::fs::write(&path, text).unwrap();
+        let warnings = MembersFile::read(&path, &ReadOptions::default())
+            .and_then(|file| file.add_to(&mut membership, "development", &[]))
+            .map_err(|failure| failure.message)?;
+        Ok((membership.members.split_off(1), warnings))
+    }
+
+    #[test]
+    fn csv_and_json_give_the_same_members() {
+        let member = |name: &str, number, roles: &[&str]| Member {
+            key: key(number),
+            name: name.to_owned(),
+            organisation: "development".to_owned(),
+            roles: roles.iter().map(ToString::to_string).collect(),
+        };
+        let expected = vec![member("ann", 4, &["a", "b"]), member("bob", 5, &[])];
+        for text in [
+            "name,key,roles\nann,K4,\"b,a\"\nbob,K5,\n",
+            "\u{feff}Key\tRole\tName\tOrganization\r\nK4\ta b a\tann \tdevelopment\r\n\r\nK5\t\tbob\t\r\n",
+            r#"[{"name": "ann", "key": "K4", "roles": ["a", "b"]}, {"name": "bob", "key": "K5", "roles": null}]"#,
+        ] {
+            assert_eq!(add(text).unwrap().0, expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn exact_repetitions_are_skipped_with_a_warning() {
+        let (members, warnings) = add("name,key,roles\nclient,K3,writer\nann,K4,\nann,K4,\n").unwrap();
+        assert_eq!(members.len(), 1);
+        assert_eq!(
+            warnings,
+            ["line 2 (and 1 more) repeats an earlier row or an existing member; skipped"]
+        );
+    }
+
+    #[test]
+    fn a_wrong_row_is_refused_with_its_line() {
+        let too_many = format!("name,key\n{}", "ann,K4\n".repeat(MAX_MEMBERS + 1));
+        let too_long = format!("name,key\nann,{}\n", "a".repeat(MAX_FIELD_BYTES + 1));
+        let weak = format!("name,key\nann,{}\n", "0".repeat(64));
+        for (text, part) in [
+            ("name,key\nann,K4\nann,K5\n", "line 3 names 'ann', who is in line 2"),
+            ("name,key\nclient,K3\n", "line 2 names 'client', who is in the network"),
+            (
+                "name,key\nann,K4\nbob,K4\n",
+                "line 3 has the key of member 'ann' in line 2",
+            ),
+            ("name,key\nann,K2\n", "line 2 has the key of the administrator"),
+            (
+                "name,key\nann,K4\nAnn Lee,K5\n",
+                "line 3 is not valid: \"Ann Lee\" is not a name",
+            ),
+            ("name,key\nann,\n", "line 2 has no key"),
+            ("name,key\nann,1.2E+63\n", "neither 64 hex digits nor a file"),
+            (
+                "name,key,organisation\nann,K4,bank\n",
+                "line 2 names the organisation 'bank'",
+            ),
+            ("name,key,organistion\nann,K4,bank\n", "has the field 'organistion'"),
+            ("name,key,role,roles\nann,K4,a,b\n", "has the field roles twice"),
+            ("name,key\n", "has no members"),
+            (&weak, "line 2 has an unusable key"),
+            (&too_long, "up to 8192 bytes"),
+            (&too_many, "line 4098 is one member too many"),
+        ] {
+            let message = add(text).unwrap_err();
+            assert!(message.contains(part), "{message}");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn any_rows_give_valid_members_or_a_printable_error(
+            rows in prop::collection::vec(
+                prop_oneof![
+                    4 => "[a-c],K[3-6],[ab ]{0,3}",
+                    1 => r#"[\x00-\x7f]{0,3},(K4|\PC{0,3}),"?[ab;\x1b]{0,3}"?"#,
+                ],
+                1..4,
+            ),
+        ) {
+            match add(&format!("name,key,roles\n{}", rows.join("\r\n"))) {
+                Ok((members, _)) => {
+                    let mut after = membership();
+                    after.members.extend(members);
+                    after.members.sort_by_key(|member| member.key);
+                    prop_assert_eq!(quipu_ledger::rules::check_membership(&after), Ok(()));
+                }
+                Err(message) => prop_assert!(!message.contains(char::is_control), "{message:?}"),
+            }
+        }
+    }
+}

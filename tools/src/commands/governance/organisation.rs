@@ -1,0 +1,227 @@
+//! `quipu organisation`: list, admit and remove organisations, and replace their administrators' keys.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use quipu_genesis::OrganisationFile;
+use quipu_ledger::membership::{self, Grant, Membership, NodeRole};
+use serde_json::{Value, json};
+
+use crate::cli::{Global, Identity};
+use crate::commands::governance::genesis::table;
+use crate::commands::governance::node;
+use crate::commands::governance::reconfigure::{Asking, InForce, printable, require_unused_key};
+use crate::error::Failure;
+use crate::output::Output;
+use crate::session::passphrase;
+
+/// Manage organisations: list, add, remove, replace an administrator's key.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Organisation {
+    /// List the organisations with their administrator keys, members and nodes.
+    List(List),
+    /// Admit an organisation with its members and nodes. The nodes join as learners.
+    Add(Add),
+    /// Remove an organisation with its members, its nodes and the grants that name it or its members.
+    Remove(Remove),
+    /// Replace an organisation's administrator key. The old key does not have to approve.
+    Rotate(Rotate),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct List {
+    #[command(flatten)]
+    identity: Identity,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Add {
+    /// The organisation's public file, as written by `quipu genesis organisation`. Members and nodes are optional.
+    file: PathBuf,
+    #[command(flatten)]
+    threshold: Threshold,
+    #[command(flatten)]
+    asking: Asking,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Remove {
+    /// The organisation's name.
+    name: String,
+    #[command(flatten)]
+    threshold: Threshold,
+    #[command(flatten)]
+    asking: Asking,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Rotate {
+    /// The organisation's name.
+    name: String,
+    /// The new administrator key: 64 hex digits, a public key file (PEM or hex), or a private key file.
+    #[arg(value_name = "FILE|HEX")]
+    new_key: String,
+    #[command(flatten)]
+    asking: Asking,
+}
+
+/// Changes `approvals` together with the number of organisations.
+#[derive(Args, Debug)]
+struct Threshold {
+    /// How many organisations must approve later changes (default: as many as now).
+    #[arg(long, value_name = "N")]
+    approvals: Option<u32>,
+}
+
+impl Threshold {
+    fn apply(&self, membership: &mut Membership) {
+        membership.parameters.approvals = self.approvals.unwrap_or(membership.parameters.approvals);
+    }
+}
+
+impl Organisation {
+    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        match self {
+            Self::List(list) => list.run(global, output),
+            Self::Add(add) => add.run(global, output),
+            Self::Remove(removal) => removal.asking.ask(global, output, |membership, _| {
+                removal.threshold.apply(membership);
+                remove(membership, &removal.name)
+            }),
+            Self::Rotate(rotate) => {
+                let key = passphrase::public_key(&rotate.new_key)?;
+                rotate.asking.ask(global, output, |membership, _| {
+                    if find(membership, &rotate.name)?.key != key {
+                        require_unused_key(membership, &key)?;
+                    }
+                    find(membership, &rotate.name)?.key = key;
+                    Ok(())
+                })
+            }
+        }
+    }
+}
+
+impl Add {
+    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        let file = OrganisationFile::read(&self.file)?;
+        self.asking.ask(global, output, |membership, _| {
+            self.threshold.apply(membership);
+            admit(membership, &file).map_err(|failure| Failure {
+                message: format!("{}: {}", self.file.display(), failure.message),
+                ..failure
+            })
+        })?;
+        let voters = file.nodes.iter().filter(|(_, role)| *role == NodeRole::Voter);
+        let voters: Vec<&str> = voters.map(|(node, _)| node.name.as_str()).collect();
+        if !voters.is_empty() {
+            output.note(format_args!(
+                "new nodes join as learners; once they run, make them voters with `quipu node promote {}`",
+                voters.join(" ")
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the organisation called `name`, or an error that says how to list them.
+pub(crate) fn find<'m>(
+    membership: &'m mut Membership,
+    name: &str,
+) -> Result<&'m mut membership::Organisation, Failure> {
+    let found = membership.organisations.iter_mut().find(|listed| listed.name == name);
+    found.ok_or_else(|| {
+        Failure::usage(format!(
+            "there is no organisation '{}' in this network",
+            printable(name)
+        ))
+        .hint("`quipu organisation list` lists them")
+    })
+}
+
+fn admit(membership: &mut Membership, file: &OrganisationFile) -> Result<(), Failure> {
+    let taken = |kind: &str, name: &str| {
+        Failure::general(
+            "invalid_change",
+            format!("the network already has {kind} named '{name}'"),
+        )
+        .hint("names are unique across all organisations; ask for a file with another name")
+    };
+    if membership.organisations.iter().any(|listed| listed.name == file.name) {
+        return Err(taken("an organisation", &file.name));
+    }
+    require_unused_key(membership, &file.key)?;
+    for member in &file.members {
+        if membership.members.iter().any(|listed| listed.name == member.name) {
+            return Err(taken("a member", &member.name));
+        }
+        require_unused_key(membership, &member.key)?;
+    }
+    for (node, _) in &file.nodes {
+        if membership.nodes.iter().any(|listed| listed.name == node.name) {
+            return Err(taken("a node", &node.name));
+        }
+        require_unused_key(membership, &node.key)?;
+        // The leader refuses a voter that has not caught up, whatever role the file asks for.
+        node::put_in(membership, node, file.name.clone());
+    }
+    membership.organisations.push(membership::Organisation {
+        name: file.name.clone(),
+        key: file.key,
+    });
+    membership.members.extend(file.members.iter().cloned());
+    Ok(())
+}
+
+/// Also removes the grants to the organisation and its members, which a later holder of their names would inherit.
+fn remove(membership: &mut Membership, name: &str) -> Result<(), Failure> {
+    find(membership, name)?;
+    membership.organisations.retain(|listed| listed.name != name);
+    if membership.organisations.is_empty() {
+        let text = format!("'{}' is the only organisation", printable(name));
+        return Err(Failure::general("invalid_change", text).hint("admit another one first: `quipu organisation add`"));
+    }
+    membership.nodes.retain(|node| node.organisation != name);
+    let members = membership.members.extract_if(.., |member| member.organisation == name);
+    let mut grants: BTreeSet<Grant> = members.map(|member| Grant::Member(member.name)).collect();
+    grants.insert(Grant::Organisation(name.to_owned()));
+    for namespace in &mut membership.namespaces {
+        namespace.writers.retain(|grant| !grants.contains(grant));
+    }
+    Ok(())
+}
+
+impl List {
+    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        let InForce { block, membership } = InForce::fetch(global, &self.identity)?;
+        let mut rows = table(&["organisation", "members", "nodes", "administrator key"]);
+        let mut organisations: Vec<Value> = Vec::new();
+        for membership::Organisation { name, key } in &membership.organisations {
+            let members = membership.members.iter().filter(|member| member.organisation == *name);
+            let mut members: Vec<&str> = members.map(|member| member.name.as_str()).collect();
+            members.sort_unstable();
+            let nodes = membership.nodes.iter().filter(|node| node.organisation == *name);
+            let nodes: Vec<&str> = nodes.map(|node| node.name.as_str()).collect();
+            rows.add_row([
+                printable(name),
+                members.len().to_string(),
+                nodes.len().to_string(),
+                key.to_string(),
+            ]);
+            organisations.push(json!({"name": name, "key": key.to_string(), "members": members, "nodes": nodes}));
+        }
+        let (height, approvals) = (block.header().height, membership.parameters.approvals);
+        let text = format!(
+            "membership block {height}; {approvals} of {} must approve a change\n{}",
+            organisations.len(),
+            rows.trim_fmt()
+        );
+        let json = json!({
+            "height": height.to_string(),
+            "approvals": approvals.to_string(),
+            "organisations": organisations,
+        });
+        output.data(&json, text)
+    }
+}

@@ -1,0 +1,444 @@
+//! Keeps how a change of membership is asked for: from the membership in force and what it is to become, over the
+//! approvals of administrators, to the leader, until the change holds.
+//!
+//! Invariants: what is signed is shown in words; a request that was sent is sent again until its fate is known, and
+//! counts once. Leaves what is changed to the verbs, and whether it may be to the ledger.
+
+mod diff;
+#[cfg(test)]
+pub(crate) mod fixture;
+mod summary;
+mod validation;
+mod warnings;
+
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::{Height, TimeMs};
+use quipu_crypto::key::SecretKey;
+use quipu_crypto::random;
+use quipu_ledger::block::{Block, Items};
+use quipu_ledger::codec;
+use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, SignedRequest};
+use quipu_node::client::Client;
+use quipu_node::client_protocol::{Answer, Call, ChangeRefusal};
+use quipu_node::request_file::{Asked, RequestFile};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+pub(crate) use self::diff::{difference, printable, role, writers_text};
+pub(crate) use self::summary::{Summary, Told, approved, words};
+pub(crate) use self::validation::{key_holder, require_unused_key};
+use self::validation::{normalise, validate};
+use crate::cli::{Global, Identity};
+use crate::error::{Exit, Failure};
+use crate::output::Output;
+use crate::output::format::read_duration;
+use crate::rpc::chain_time;
+use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, passphrase, unexpected};
+
+/// How often it is looked whether a change holds.
+const LOOK: Duration = Duration::from_millis(50);
+
+/// Options for approving and submitting a membership change request.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Asking {
+    #[command(flatten)]
+    approving: Approving,
+    /// Sign the request and write it to this file instead of sending it. Other administrators approve it with
+    /// `quipu request sign`; then submit it with `quipu request send`.
+    #[arg(long, value_name = "FILE")]
+    sign: Option<PathBuf>,
+    /// How long the request is valid.
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = read_duration)]
+    expires_in: Duration,
+    #[command(flatten)]
+    identity: Identity,
+}
+
+/// The administrators who approve with this command.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Approving {
+    /// Key file of an approving administrator; repeat for each one (default for a development network: its
+    /// administrator.key).
+    #[arg(long = "administrator", value_name = "FILE")]
+    administrators: Vec<PathBuf>,
+}
+
+impl Approving {
+    /// Their keys.
+    pub(crate) fn keys(&self, global: &Global) -> Result<Vec<SecretKey>, Failure> {
+        let own = global.network.as_ref().map(|dir| dir.join(ADMINISTRATOR_KEY_FILE));
+        let own = own.filter(|file| self.administrators.is_empty() && file.is_file());
+        let files = self.administrators.iter().chain(&own);
+        let keys = files
+            .map(|file| passphrase::open(file))
+            .collect::<Result<Vec<_>, _>>()?;
+        if keys.is_empty() {
+            return Err(Failure::usage("no administrator approves")
+                .hint("give the key file of an organisation's administrator with --administrator"));
+        }
+        Ok(keys)
+    }
+}
+
+/// The membership in force, as a node has executed it.
+#[derive(Clone, Debug)]
+pub(crate) struct InForce {
+    /// The block that carries it.
+    pub(crate) block: Block,
+    pub(crate) membership: Membership,
+}
+
+impl InForce {
+    /// What `block` carries.
+    pub(crate) fn of(block: Block) -> Result<Self, Failure> {
+        let Some(membership) = block.membership().cloned() else {
+            return Err(Failure::general(
+                "protocol",
+                "the node sent a block without a membership for one with it",
+            ));
+        };
+        Ok(Self { block, membership })
+    }
+
+    /// Asks any node.
+    pub(crate) async fn read(client: &Client, wait: Duration) -> Result<Self, Failure> {
+        let answer = match client.call(Call::Membership, wait).await? {
+            Answer::Unavailable(unavailable) => return Err(unavailable.into()),
+            answer => answer,
+        };
+        let (found, _) = crate::commands::data::block::read(answer)?;
+        let found = found.ok_or_else(|| Failure::general("protocol", "the node has no membership"))?;
+        Self::of(found.block)
+    }
+
+    /// Connects to the network that the command line names, and reads its membership.
+    pub(crate) fn fetch(global: &Global, identity: &Identity) -> Result<Self, Failure> {
+        let session = Session::open(global, identity)?;
+        session.run(Self::read(&session.client, global.timeout.unwrap_or(READ_TIMEOUT)))
+    }
+
+    /// Who takes part now, and a client to them. If no node says so within `wait`: the founders, and the session's
+    /// client, which knows of rotated keys.
+    pub(crate) async fn or_founders(session: &Session, wait: Duration) -> Result<(Membership, Client), Failure> {
+        session.client.resolve_names().await;
+        let Ok(Self { membership, .. }) = Self::read(&session.client, wait).await else {
+            return Ok((session.genesis.membership().clone(), session.client.clone()));
+        };
+        let client = session.towards(&membership)?;
+        Ok((membership, client))
+    }
+
+    /// The request that the block belongs to, and whether it is carried out.
+    fn request(&self) -> Option<(Hash, bool)> {
+        let Items::Membership(record) = &self.block.body().items else {
+            return None;
+        };
+        match record.as_ref() {
+            MembershipRecord::Genesis(_) | MembershipRecord::Recovery { .. } => None,
+            MembershipRecord::Joint { request, .. } => Some((request.request.hash(), false)),
+            MembershipRecord::Final { request, .. } => Some((*request, true)),
+        }
+    }
+}
+
+impl Asking {
+    /// Requests the membership that `edit` makes of the one in force. `edit` may leave the lists unsorted.
+    pub(crate) fn ask(
+        &self,
+        global: &Global,
+        output: Output,
+        edit: impl FnOnce(&mut Membership, &Approvers) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        self.ask_with(global, output, async |membership, approvers, _| {
+            edit(membership, approvers).map(|()| Vec::new())
+        })
+    }
+
+    /// Like [`Self::ask`], with an `edit` that can read from the network and returns additional warnings.
+    pub(crate) fn ask_with(
+        &self,
+        global: &Global,
+        output: Output,
+        edit: impl AsyncFnOnce(&mut Membership, &Approvers, &Client) -> Result<Vec<String>, Failure>,
+    ) -> Result<(), Failure> {
+        let approvers = Approvers(self.approving.keys(global)?);
+        let session = Session::open_or(global, &self.identity, approvers.0.first())?;
+        let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        session.run(async {
+            let before = settled(&session.client, wait).await?;
+            let mut after = before.membership.clone();
+            let warnings = edit(&mut after, &approvers, &session.client).await?;
+            normalise(&mut after);
+            if after == before.membership {
+                return Err(Failure::general(
+                    "unchanged",
+                    "that is how it is already; nothing was asked for",
+                ));
+            }
+            validate(&before.membership, &after)?;
+            let chain_time = chain_time::if_ahead(&session, output).await;
+            let mut signed = SignedRequest {
+                request: self.request(&before, after, chain_time)?,
+                approvals: Vec::new(),
+            };
+            approvers.approve(&mut signed, &before.membership)?;
+            let mut summary = Summary::of(&signed, &before.membership);
+            summary.warnings.extend(warnings);
+            let Some(file) = &self.sign else {
+                let other = approvers.remaining_session(global, &session, &signed.request.membership)?;
+                let height = carry_out(other.as_ref().unwrap_or(&session), &before, &signed, wait).await?;
+                return told(output, &signed, &summary, height);
+            };
+            let request = RequestFile::new(before.block, signed);
+            let request =
+                request.ok_or_else(|| Failure::general("protocol", "the node sent another membership block"))?;
+            request.create(file, &words(&request))?;
+            let text = format!("written to {}; nothing was sent", file.display());
+            summary.print(output, json!({"file": file}), &text)
+        })
+    }
+
+    fn request(
+        &self,
+        before: &InForce,
+        membership: Membership,
+        chain_time: Option<TimeMs>,
+    ) -> Result<ChangeRequest, Failure> {
+        Ok(ChangeRequest {
+            network: before.block.header().network,
+            nonce: random::bytes()?,
+            expires_at: chain_time::expiry(chain_time, self.expires_in),
+            expected_height: before.block.header().height,
+            expected_hash: before.block.hash(),
+            membership,
+        })
+    }
+}
+
+/// Prints a completed change, with the `height` that [`carry_out`] returned.
+pub(crate) fn told(
+    output: Output,
+    signed: &SignedRequest,
+    summary: &Summary,
+    height: Option<Height>,
+) -> Result<(), Failure> {
+    let json = json!({
+        "request": signed.request.hash().to_string(),
+        "height": height.map(|height| height.to_string()),
+    });
+    let text = match height {
+        Some(height) => format!("holds from block {height} on"),
+        None => "accepted; the nodes now refuse the key that sent the change, so its block is not known".to_owned(),
+    };
+    summary.print(output, json, &text)
+}
+
+/// Secret keys of administrators; one at least.
+pub(crate) struct Approvers(pub(crate) Vec<SecretKey>);
+
+impl Approvers {
+    /// The organisation of the first one.
+    pub(crate) fn organisation(&self, membership: &Membership) -> Option<String> {
+        let key = self.0.first()?.public();
+        let own = membership.organisations.iter().find(|listed| listed.key == key);
+        own.map(|listed| listed.name.clone())
+    }
+
+    /// If the change removes the key of `session`, returns a session of an approver that can still read the outcome.
+    fn remaining_session(
+        &self,
+        global: &Global,
+        session: &Session,
+        after: &Membership,
+    ) -> Result<Option<Session>, Failure> {
+        let remains = |key: &SecretKey| key_holder(after, &key.public()).is_some();
+        let other = self.0.iter().find(|key| !remains(&session.key) && remains(key));
+        other.map(|key| Session::of(global, key.clone())).transpose()
+    }
+
+    /// Adds their approvals, in the place of older ones.
+    pub(crate) fn approve(&self, signed: &mut impl Asked, before: &Membership) -> Result<(), Failure> {
+        let hash = signed.hash();
+        let approvals = signed.approvals_mut();
+        for key in &self.0 {
+            let organisation = before.organisations.iter().find(|listed| listed.key == key.public());
+            let Some(organisation) = organisation else {
+                let text = format!("{} is not the key of any organisation's administrator", key.public());
+                return Err(Failure::general("not_an_administrator", text));
+            };
+            approvals.retain(|(name, _)| *name != organisation.name);
+            approvals.push((organisation.name.clone(), key.sign(&hash)));
+        }
+        approvals.sort_by(|(left, _), (right, _)| left.cmp(right));
+        Ok(())
+    }
+}
+
+/// The membership in force, once no change is under way.
+async fn settled(client: &Client, wait: Duration) -> Result<InForce, Failure> {
+    let begun = Instant::now();
+    loop {
+        let found = InForce::read(client, wait.min(READ_TIMEOUT)).await?;
+        if found.membership.outgoing.is_empty() {
+            return Ok(found);
+        }
+        if begun.elapsed() >= wait {
+            let text = format!(
+                "the change that began in block {} has not ended",
+                found.block.header().height
+            );
+            return Err(Failure::new(Exit::Unavailable, "change_under_way", text)
+                .hint("see with `quipu network status` whether enough nodes run"));
+        }
+        sleep(LOOK).await;
+    }
+}
+
+/// Sends a request to the nodes that take part now, and again where the leader was lost, until its fate is known.
+/// Returns the block from which it holds, or `None` if the change removed the session's key before that could be read.
+pub(crate) async fn carry_out(
+    session: &Session,
+    before: &InForce,
+    signed: &SignedRequest,
+    wait: Duration,
+) -> Result<Option<Height>, Failure> {
+    let client = session.towards(&before.membership)?;
+    let until = Instant::now().checked_add(wait).unwrap_or_else(Instant::now);
+    let read = async |wait| {
+        let now = InForce::read(&client, wait).await?;
+        Ok((now.block.header().height, now.request()))
+    };
+    let accepted = Cell::new(false);
+    let send = async |wait| {
+        let refusal = send(&client, signed, wait).await?;
+        accepted.set(accepted.get() || refusal.is_none());
+        Ok(refusal)
+    };
+    let done = follow(before.block.header().height, signed.request.hash(), until, read, send).await;
+    client.close().await;
+    let removes_own_key = key_holder(&signed.request.membership, &session.key.public()).is_none();
+    let lacks_approvals =
+        u32::try_from(signed.approvals.len()).is_ok_and(|have| have < before.membership.parameters.approvals);
+    match done {
+        Ok(height) => Ok(Some(height)),
+        Err(failure) if failure.code == "stranger" && accepted.get() && removes_own_key => Ok(None),
+        Err(failure) if failure.code == "invalid_change" && lacks_approvals => Err(failure.hint(
+            "repeat --administrator, or write the request to a file with --sign FILE and have other administrators \
+             approve it with `quipu request sign`",
+        )),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Sends the request `hash`, which builds on the membership block at `before`, until its outcome is known. `read`
+/// returns the height of the membership in force and its [`InForce::request`].
+async fn follow(
+    before: Height,
+    hash: Hash,
+    until: Instant,
+    mut read: impl AsyncFnMut(Duration) -> Result<(Height, Option<(Hash, bool)>), Failure>,
+    mut send: impl AsyncFnMut(Duration) -> Result<Option<Failure>, Failure>,
+) -> Result<Height, Failure> {
+    let mut refused = None;
+    loop {
+        let left = until.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return Err(refused.unwrap_or_else(|| {
+                Failure::new(
+                    Exit::Unavailable,
+                    "unresolved",
+                    "the change has not ended in time; it may still hold",
+                )
+                .hint("see `quipu node list`, and whether enough nodes run: `quipu network status`")
+            }));
+        }
+        // A call that the deadline cuts short says less than the last refusal, which the next turn returns.
+        let is_cut_short = |refused: &Option<Failure>| refused.is_some() && Instant::now() >= until;
+        let (height, request) = match read(left).await {
+            Err(_) if is_cut_short(&refused) => continue,
+            read => read?,
+        };
+        match request {
+            Some((request, true)) if request == hash => return Ok(height),
+            Some((request, false)) if request == hash => {}
+            _ if height > before => {
+                let text = format!("another change came first, in block {height}; nothing came of this one");
+                return Err(Failure::new(Exit::Rejected, "overtaken", text).hint("ask for it again"));
+            }
+            _ => match send(left).await {
+                Ok(passing) => refused = passing,
+                Err(_) if is_cut_short(&refused) => {}
+                // An earlier send can take effect between the read and this send, which is then refused as stale.
+                Err(_) if read(left).await.is_ok_and(|(height, _)| height > before) => {}
+                Err(failure) => return Err(failure),
+            },
+        }
+        sleep(LOOK).await;
+    }
+}
+
+/// Hands the request to the leader. Answers with a refusal that may pass.
+async fn send(client: &Client, signed: &SignedRequest, wait: Duration) -> Result<Option<Failure>, Failure> {
+    let request = codec::encode(signed);
+    match client.call(Call::Change { request }, wait).await? {
+        Answer::Changing { .. } => Ok(None),
+        Answer::Refused(refusal) => {
+            let passes = matches!(
+                refusal,
+                ChangeRefusal::NotLeader
+                    | ChangeRefusal::NotYet
+                    | ChangeRefusal::UnderWay { .. }
+                    | ChangeRefusal::Behind { .. }
+            );
+            let failure = Failure::from(refusal);
+            if passes { Ok(Some(failure)) } else { Err(failure) }
+        }
+        Answer::Unavailable(unavailable) => Ok(Some(unavailable.into())),
+        other => Err(unexpected(&other)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Follows a request whose every send is refused, while reads find these membership heights in turn.
+    fn follow_refused(heights: &[u64]) -> Result<Height, Failure> {
+        let hash = Hash::ZERO;
+        let mut heights = heights.iter().copied();
+        let read = async |_| {
+            let height = heights.next().unwrap();
+            Ok((Height(height), (height > 0).then_some((hash, true))))
+        };
+        let send = async |_| Err(Failure::general("invalid_change", "stale"));
+        let until = Instant::now().checked_add(Duration::from_secs(60)).unwrap();
+        crate::session::block_on(follow(Height(0), hash, until, read, send))
+    }
+
+    #[test]
+    fn a_change_that_took_effect_while_it_was_sent_again_is_not_reported_as_refused() {
+        assert_eq!(follow_refused(&[0, 7, 7]), Ok(Height(7)));
+        assert_eq!(follow_refused(&[0, 0]).unwrap_err().code, "invalid_change");
+    }
+
+    #[test]
+    fn a_read_that_the_deadline_cuts_short_does_not_hide_the_last_refusal() {
+        let mut reads = 0..;
+        let read = async |left| {
+            if reads.next() == Some(0) {
+                return Ok((Height(0), None));
+            }
+            sleep(left).await;
+            Err(Failure::general("unreachable", "too late"))
+        };
+        let send = async |_| Ok(Some(Failure::general("behind", "not yet")));
+        let until = Instant::now().checked_add(Duration::from_secs(1)).unwrap();
+        let followed = crate::session::block_on(follow(Height(0), Hash::ZERO, until, read, send));
+        assert_eq!(followed.unwrap_err().code, "behind");
+    }
+}

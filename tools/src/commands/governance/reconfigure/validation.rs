@@ -1,0 +1,165 @@
+//! Checks of a proposed membership, made before an administrator signs it.
+//!
+//! They cover the ledger's rules, with advice for the common mistakes, and refuse changes that the ledger would accept
+//! but that would prevent later changes for good: disabling certificates, skipping slots, and outgrowing a request.
+
+use quipu_crypto::key::PublicKey;
+use quipu_genesis::text::write_lifetime;
+use quipu_ledger::codec;
+use quipu_ledger::limits::{MAX_LIFETIME_RANGE_MS, MAX_MEMBERS};
+use quipu_ledger::membership::Membership;
+use quipu_ledger::rules::{self, MembershipFault};
+use quipu_node::address;
+use quipu_node::client_protocol::MAX_REQUEST_BYTES;
+
+use super::printable;
+use crate::error::Failure;
+
+/// Size up to which a change may grow the encoded membership with its approvals. The first block of the next change
+/// holds two memberships, the outgoing voters and a certificate, and must fit in 1 MiB.
+const MAX_GROWN_BYTES: usize = 480 * 1024;
+/// Size up to which a membership with its approvals can be sent at all. The rest of a request takes less than 1 KiB.
+const MAX_SENT_BYTES: usize = MAX_REQUEST_BYTES - 1024;
+/// An encoded approval with the longest name.
+const APPROVAL_BYTES: usize = 130;
+
+/// Sorts the lists as the ledger requires. Duplicate names and keys stay, for [`validate`] to report.
+pub(super) fn normalise(membership: &mut Membership) {
+    membership
+        .organisations
+        .sort_by(|left, right| left.name.cmp(&right.name));
+    membership.namespaces.sort_by(|left, right| left.name.cmp(&right.name));
+    membership.members.sort_by_key(|member| member.key);
+    for member in &mut membership.members {
+        member.roles.sort_unstable();
+        member.roles.dedup();
+    }
+}
+
+/// Checks that `after` may follow `before`.
+pub(super) fn validate(before: &Membership, after: &Membership) -> Result<(), Failure> {
+    if before.parameters.certificates && !after.parameters.certificates {
+        return Err(invalid(
+            "switching certificates off cannot be undone: without them, the membership can never change again",
+        ));
+    }
+    if before.parameters.state_proofs != after.parameters.state_proofs {
+        return Err(invalid("state_proofs is fixed when the network is founded"));
+    }
+    if skips_slots(before, after) {
+        return Err(invalid(
+            "it skips node slots; slots are never reused, so no node can join once they run out",
+        ));
+    }
+    rules::check_membership(after).map_err(|fault| explain(&fault, after))?;
+    address::check_distinct(before, after).map_err(|shared| invalid(&shared.to_string()))?;
+    check_size(before, after)
+}
+
+/// Whether the change uses up more slots than it adds nodes.
+fn skips_slots(before: &Membership, after: &Membership) -> bool {
+    let added = after.nodes.iter().filter(|node| node.slot >= before.next_slot);
+    after.next_slot > added.fold(before.next_slot, |slot, _| slot.next())
+}
+
+fn invalid(message: &str) -> Failure {
+    Failure::general("invalid_change", printable(message))
+}
+
+fn explain(fault: &MembershipFault, after: &Membership) -> Failure {
+    match fault {
+        MembershipFault::Parameter("approvals") => {
+            let (approvals, organisations) = (after.parameters.approvals, after.organisations.len());
+            let problem = if approvals == 0 {
+                "would let any key change the network"
+            } else {
+                "could never be met"
+            };
+            invalid(&format!(
+                "approvals = {approvals} {problem}: it must be from 1 to the number of organisations, {organisations}"
+            ))
+            .hint("choose a number in that range; `quipu organisation add` and `remove` take it as --approvals N")
+        }
+        MembershipFault::Parameter("max_lifetime_ms") => {
+            let (shortest, longest) = MAX_LIFETIME_RANGE_MS.into_inner();
+            let [asked, shortest, longest] = [after.parameters.max_lifetime_ms, shortest, longest].map(write_lifetime);
+            invalid(&format!("max_lifetime = {asked} is not from {shortest} to {longest}"))
+        }
+        MembershipFault::NoVoter => invalid("there is no voter left after this change")
+            .hint("first add another node with `quipu node add`, and promote it with `quipu node promote`"),
+        MembershipFault::TooMany("members") => invalid(&format!(
+            "too many members: {} after this change, but the limit is {MAX_MEMBERS}",
+            after.members.len()
+        )),
+        MembershipFault::Unsorted { list: "members", at } => {
+            invalid(&format!("member '{at}' has the same key as another member")).hint("give each member its own key")
+        }
+        MembershipFault::UnknownOrganisation { .. } => {
+            invalid(&fault.to_string()).hint("`quipu organisation list` lists the organisations")
+        }
+        _ => invalid(&fault.to_string()),
+    }
+}
+
+fn check_size(before: &Membership, after: &Membership) -> Result<(), Failure> {
+    let size = |membership: &Membership| {
+        let approvals = usize::try_from(membership.parameters.approvals).unwrap_or(usize::MAX);
+        let approvals = approvals.saturating_mul(APPROVAL_BYTES);
+        codec::encode(membership).len().saturating_add(approvals)
+    };
+    let bytes = size(after);
+    let limit = size(before).clamp(MAX_GROWN_BYTES, MAX_SENT_BYTES);
+    if bytes <= limit {
+        return Ok(());
+    }
+    let text = format!("the membership would take {bytes} bytes with its approvals, but the limit is {limit}");
+    Err(invalid(&text).hint("revoke members that are no longer needed, or use shorter names and fewer roles"))
+}
+
+/// Describes who has `key`, if it is in the membership.
+pub(crate) fn key_holder(membership: &Membership, key: &PublicKey) -> Option<String> {
+    let member = membership.members.iter().find(|member| member.key == *key);
+    let organisation = membership.organisations.iter().find(|listed| listed.key == *key);
+    member
+        .map(|member| format!("member '{}'", member.name))
+        .or_else(|| organisation.map(|listed| format!("the administrator of '{}'", listed.name)))
+        .or_else(|| membership.node_by_key(key).map(|node| format!("node '{}'", node.name)))
+}
+
+/// Refuses a key that is in use. As in a genesis, each key has one use, so that removing it ends all of its access.
+pub(crate) fn require_unused_key(membership: &Membership, key: &PublicKey) -> Result<(), Failure> {
+    key_holder(membership, key).map_or(Ok(()), |holder| {
+        Err(invalid(&format!("key {key} already belongs to {holder}"))
+            .hint("a key has only one use; create another with `quipu key generate`"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_ledger::limits::{MAX_BLOCK_BYTES, MAX_CERTIFICATE_BYTES, MAX_HEADER_BYTES};
+
+    use super::super::fixture;
+    use super::*;
+
+    /// A membership of at least `kib` KiB.
+    fn sized(kib: usize) -> Membership {
+        let mut membership = fixture::membership();
+        membership.members[0].roles = (0..kib.saturating_mul(16))
+            .map(|number| format!("{number:063}"))
+            .collect();
+        membership
+    }
+
+    #[test]
+    fn a_membership_may_grow_only_while_the_next_change_fits_in_a_block() {
+        let (small, largest) = (fixture::membership(), sized(479));
+        assert_eq!(validate(&small, &largest), Ok(()));
+        let two = codec::encode(&(largest.joined_with(&largest), &largest)).len();
+        assert!(two + MAX_HEADER_BYTES + MAX_CERTIFICATE_BYTES < MAX_BLOCK_BYTES);
+        let refused = validate(&small, &sized(480)).unwrap_err();
+        assert!(refused.message.ends_with("the limit is 491520"), "{refused:?}");
+        // A network that was founded larger can shrink, if the request can be sent.
+        assert_eq!(validate(&sized(500), &sized(490)), Ok(()));
+        assert!(validate(&sized(520), &sized(512)).is_err());
+    }
+}

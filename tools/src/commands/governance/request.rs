@@ -1,0 +1,126 @@
+//! Keeps `request`: what several administrators ask for, and sign each at a machine of its own: a change of membership,
+//! or a recovery.
+//!
+//! Invariant: signing and showing need no network; what is signed is what is shown.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use quipu_ledger::membership::SignedRequest;
+use quipu_ledger::recovery::SignedRecovery;
+use quipu_node::request_file::RequestFile;
+use serde_json::json;
+
+use crate::cli::{Global, Identity};
+use crate::commands::governance::reconfigure;
+use crate::commands::governance::reconfigure::{Approvers, Approving, InForce, Summary, Told, printable};
+use crate::error::Failure;
+use crate::output::Output;
+use crate::output::format::time_text;
+use crate::session::{SUBMIT_TIMEOUT, Session};
+
+/// Show, sign and send membership change or recovery requests, which administrators pass to each other as files.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Request {
+    /// Show what a request changes and who has approved it. Needs no network.
+    Show(Show),
+    /// Add an administrator's approval to a request. Needs no network.
+    Sign(Sign),
+    /// Send a request that enough administrators have approved, and wait until it takes effect.
+    Send(Send),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Show {
+    /// The request file, as written by any command with --sign, or by `quipu-node recover` with --request.
+    file: PathBuf,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Sign {
+    /// The request file.
+    file: PathBuf,
+    #[command(flatten)]
+    approving: Approving,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Send {
+    /// The request file.
+    file: PathBuf,
+    #[command(flatten)]
+    identity: Identity,
+}
+
+impl Request {
+    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        match self {
+            Self::Show(show) if is_recovery(&show.file) => tell::<SignedRecovery>(&show.file, output),
+            Self::Show(show) => tell::<SignedRequest>(&show.file, output),
+            Self::Sign(sign) if is_recovery(&sign.file) => sign.run::<SignedRecovery>(global, output),
+            Self::Sign(sign) => sign.run::<SignedRequest>(global, output),
+            Self::Send(send) => send.run(global, output),
+        }
+    }
+}
+
+fn is_recovery(file: &Path) -> bool {
+    RequestFile::<SignedRecovery>::is_at(file)
+}
+
+impl Sign {
+    fn run<T: Told>(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        let mut request = RequestFile::<T>::read(&self.file)?;
+        let approvers = Approvers(self.approving.keys(global)?);
+        let before = request.membership().clone();
+        approvers.approve(&mut request.signed, &before)?;
+        request.replace(&self.file, &reconfigure::summary(&request))?;
+        tell::<T>(&self.file, output)
+    }
+}
+
+impl Send {
+    fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        if is_recovery(&self.file) {
+            let text = "a recovery is carried out by the node that survived, not by the network";
+            return Err(Failure::usage(text).hint(format!(
+                "there: `quipu-node recover --dir DIR --signed {}`",
+                self.file.display()
+            )));
+        }
+        let request = RequestFile::<SignedRequest>::read(&self.file)?;
+        let summary = Summary::of(&request.signed, request.membership());
+        let before = InForce::of(request.before().clone())?;
+        let session = Session::open(global, &self.identity)?;
+        let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        let height = session.run(reconfigure::carry_out(&session, &before, &request.signed, wait))?;
+        reconfigure::told(output, &request.signed, &summary, height)
+    }
+}
+
+fn tell<T: Told>(file: &Path, output: Output) -> Result<(), Failure> {
+    let request = RequestFile::<T>::read(file)?;
+    let (before, signed) = (request.before(), &request.signed);
+    let approved = reconfigure::approved(signed);
+    let need = request.membership().parameters.approvals;
+    let json = json!({
+        "request": signed.hash().to_string(),
+        "network": before.header().network.to_string(),
+        "expires_at": time_text(signed.expires_at()),
+        "approvals": approved,
+        "approvals_needed": need.to_string(),
+    });
+    let text = format!(
+        "network      {}\nchanges      block {}\nexpires      {}\napproved by  {} ({} of {need} that are needed)",
+        before.header().network,
+        before.header().height,
+        time_text(signed.expires_at()),
+        if approved.is_empty() {
+            "nobody".to_owned()
+        } else {
+            printable(&approved.join(", "))
+        },
+        approved.len(),
+    );
+    Summary::of(signed, request.membership()).print(output, json, &text)
+}

@@ -1,0 +1,134 @@
+//! Keeps `backup create`: which node is asked, and how its answer is waited for.
+//!
+//! Invariant: one run is one backup, however often the question has to be sent.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use quipu_crypto::id::Slot;
+use quipu_crypto::key::PublicKey;
+use quipu_crypto::random;
+use quipu_ledger::membership::Membership;
+use quipu_node::backup::BackupState;
+use quipu_node::client::Client;
+use quipu_node::client_protocol::{Answer, Call};
+use serde_json::json;
+
+use crate::cli::{Global, Identity, path_parser};
+use crate::commands::governance::reconfigure::InForce;
+use crate::error::Failure;
+use crate::output::Output;
+use crate::output::progress::Progress;
+use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, Session, unexpected};
+
+/// How long a node may take to say where it stands, when one is chosen.
+const CHOICE_WAIT: Duration = Duration::from_secs(2);
+
+/// Request a backup from a running node.
+#[derive(Args, Debug)]
+pub(crate) struct Create {
+    /// The node to back up (default: a node of the administrator's organisation, if possible not the leader).
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    /// The key file of the administrator of the organisation that runs the node (default for a development network: its
+    /// administrator.key).
+    #[arg(long, value_name = "FILE", value_parser = path_parser(), env = "QUIPU_KEY", hide_env_values = true)]
+    key: Option<PathBuf>,
+}
+
+impl Create {
+    pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        let identity = Identity { key: self.key.clone() };
+        let session = Session::open_as(global, &identity, ADMINISTRATOR_KEY_FILE)?;
+        let wait = global.timeout.unwrap_or(READ_TIMEOUT);
+        session.run(async {
+            let (membership, client) = InForce::or_founders(&session, CHOICE_WAIT).await?;
+            let made = async {
+                let slot = match &self.node {
+                    Some(name) => named(&membership, name)?,
+                    None => choose(&membership, &client, &session.key.public()).await?,
+                };
+                made_by(&client, slot, wait, output).await
+            };
+            let made = made.await;
+            client.close().await;
+            tell(&made?, output)
+        })
+    }
+}
+
+/// Asks the node again and again until its backup is made.
+async fn made_by(client: &Client, slot: Slot, wait: Duration, output: Output) -> Result<BackupState, Failure> {
+    let call = Call::Backup { id: random::bytes()? };
+    let shown = Progress::new(output, "bytes", 0);
+    loop {
+        match client.call_node(slot, call.clone(), wait).await? {
+            Answer::Backup(BackupState::Running { done, total }) => shown.set(done, total),
+            Answer::Backup(BackupState::Failed(reason)) => {
+                let text = format!("there is no backup: {reason}");
+                return Err(Failure::general("backup_failed", text));
+            }
+            Answer::Backup(made) => return Ok(made),
+            Answer::Unavailable(unavailable) => return Err(unavailable.into()),
+            answer => return Err(unexpected(&answer)),
+        }
+    }
+}
+
+fn named(membership: &Membership, name: &str) -> Result<Slot, Failure> {
+    let mut nodes = membership.nodes.iter();
+    let node = nodes.find(|node| node.name == name);
+    node.map(|node| node.slot)
+        .ok_or_else(|| Failure::usage(format!("there is no node '{name}' in this network")))
+}
+
+/// A node that answers; the leader only where no other does, for it has most to do.
+async fn choose(membership: &Membership, client: &Client, key: &PublicKey) -> Result<Slot, Failure> {
+    let ours = |name: &str| {
+        membership
+            .organisations
+            .iter()
+            .any(|one| one.name == name && one.key == *key)
+    };
+    // Whoever administers none is told so by the node.
+    let any = !membership.nodes.iter().any(|node| ours(&node.organisation));
+    let mut last = Err(Failure::usage("this network has no nodes"));
+    for node in membership.nodes.iter().filter(|node| any || ours(&node.organisation)) {
+        match client.call_node(node.slot, Call::Status, CHOICE_WAIT).await {
+            Ok(Answer::Status(status)) if status.leader != Some(node.slot) => return Ok(node.slot),
+            Ok(_) => last = Ok(node.slot),
+            Err(error) => last = last.map_err(|_| error.into()),
+        }
+    }
+    last
+}
+
+fn tell(state: &BackupState, output: Output) -> Result<(), Failure> {
+    let BackupState::Made {
+        dir,
+        tip,
+        executed,
+        certified,
+        files,
+        bytes,
+    } = state
+    else {
+        return Ok(());
+    };
+    let json = json!({
+        "backup": dir,
+        "height": tip.height.to_string(),
+        "tip": tip.hash.to_string(),
+        "executed": executed.to_string(),
+        "certified": certified.to_string(),
+        "files": files.to_string(),
+        "bytes": bytes.to_string(),
+    });
+    let text = format!(
+        "backup     {dir}\ntip        {} {}\nexecuted   {executed}\ncertified  {certified}\n\
+         files      {files}, {bytes} bytes",
+        tip.height, tip.hash
+    );
+    output.done(&json, text, format_args!("the backup {dir} was made"))
+}

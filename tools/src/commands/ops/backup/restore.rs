@@ -1,0 +1,112 @@
+//! Keeps `backup restore`: what a new node needs beside the backup, and what its operator has to do next.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::Args;
+use quipu_ledger::backup::{BackupError, Manifest};
+use quipu_node::backup::{RestoreError, Restored, restore};
+use quipu_node::config::PUBLIC_FILE;
+use quipu_node::init::{Wish, listen_on};
+use serde_json::json;
+
+use crate::error::{Exit, Failure};
+use crate::output::Output;
+use crate::output::progress::Progress;
+
+/// Create a new node directory from a backup.
+#[derive(Args, Debug)]
+pub(crate) struct Restore {
+    /// The backup directory.
+    backup: PathBuf,
+    /// The node directory: a new one, or an empty one, which keeps its owner and mode.
+    dir: PathBuf,
+    /// The network's genesis file, from a trusted source.
+    #[arg(long, value_name = "FILE")]
+    genesis: PathBuf,
+    /// Address at which other nodes will reach the new node (UDP).
+    #[arg(long, value_name = "HOST:PORT")]
+    address: String,
+    /// Address to listen on (default: the port of --address on every interface).
+    #[arg(long, value_name = "IP:PORT")]
+    listen: Option<SocketAddr>,
+    /// Name of the new node (default: the name of the backed-up node, which it replaces).
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Encrypt the new node's key with this passphrase.
+    #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
+    passphrase: Option<String>,
+}
+
+impl Restore {
+    pub(super) fn run(&self, output: Output) -> Result<(), Failure> {
+        let listen = self.listen.or_else(|| listen_on(&self.address)).ok_or_else(|| {
+            Failure::usage(format!("--address {}: it has no port", self.address))
+                .hint("give HOST:PORT, for example node1.example.org:7400")
+        })?;
+        let name = match &self.name {
+            Some(name) => name.clone(),
+            None => {
+                Manifest::read(&self.backup)
+                    .map_err(RestoreError::from)
+                    .map_err(not_restored)?
+                    .node
+            }
+        };
+        let wish = Wish {
+            dir: self.dir.clone(),
+            name,
+            address: self.address.clone(),
+            listen,
+            passphrase: self.passphrase.clone(),
+        };
+        let shown = Progress::new(output, "bytes", 0);
+        let restored = restore(&self.backup, &self.genesis, &wish, &mut |done, total| {
+            shown.set(done, total);
+        });
+        drop(shown);
+        self.tell(&restored.map_err(not_restored)?, output)
+    }
+
+    fn tell(&self, restored: &Restored, output: Output) -> Result<(), Failure> {
+        let Restored { public, manifest } = restored;
+        let (dir, file) = (self.dir.display(), self.dir.join(PUBLIC_FILE));
+        let tip = manifest.standing.tip;
+        let json = json!({
+            "dir": self.dir,
+            "name": public.name,
+            "key": public.key.to_string(),
+            "incarnation": public.incarnation.to_string(),
+            "public_file": file,
+            "height": tip.height.to_string(),
+            "tip": tip.hash.to_string(),
+        });
+        let text = format!(
+            "node '{}' made in {dir}, with the chain up to block {}\n\
+             key          {}\nincarnation  {}\npublic file  {}\n\
+             It is a new node, and the others refuse it until a change of membership has brought it in: hand its \
+             public file to the administrators, for `quipu node replace`. After that, start it as any other node.",
+            public.name,
+            tip.height,
+            public.key,
+            public.incarnation,
+            file.display(),
+        );
+        output.done(&json, text, format_args!("the node in {dir} was made"))
+    }
+}
+
+fn not_restored(error: RestoreError) -> Failure {
+    match &error {
+        RestoreError::WrongNetwork { .. }
+        | RestoreError::Backup(
+            BackupError::NoManifest { .. }
+            | BackupError::Manifest { .. }
+            | BackupError::WrongFile { .. }
+            | BackupError::WrongStore { .. },
+        ) => Failure::new(Exit::Verification, "wrong_backup", error)
+            .hint("nothing was made; `quipu backup verify` names all that is wrong with a backup"),
+        RestoreError::Exists { .. } | RestoreError::Left { .. } => Failure::general("exists", error),
+        _ => Failure::general("not_restored", error),
+    }
+}

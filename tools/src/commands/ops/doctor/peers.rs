@@ -1,0 +1,249 @@
+//! Keeps what `doctor` asks the other nodes: whether they can be reached with this node's key, how far its clock is
+//! from theirs, and whether they run the same version.
+
+use std::time::{Duration, Instant};
+
+use quipu_crypto::id::{Incarnation, TimeMs};
+use quipu_crypto::key_file;
+use quipu_ledger::membership::{Membership, Node};
+use quipu_node::client::{Client, ClientError, ClientSettings, KnownNetwork};
+use quipu_node::client_protocol::{Answer, Call, Measures, NodeStatus};
+use quipu_node::clock;
+use quipu_node::config::KEY_FILE;
+use quipu_node::operations::health::CHAIN_AHEAD_WARNING_MS;
+use quipu_node::start::Prepared;
+
+use super::Finding;
+use crate::commands::governance::reconfigure::InForce;
+use crate::error::Failure;
+use crate::output::format::time_text;
+use crate::session::{block_on, endpoints};
+
+/// How long a node may take to answer.
+const ASK: Duration = Duration::from_secs(3);
+/// A clock that is further from the others' than this is soon too wrong to lead, ms.
+const OFF_MS: i64 = 500;
+/// With one that is so far away the node does not stand for election, ms.
+const WRONG_MS: i64 = 2_500;
+
+/// What a node says.
+struct Told {
+    node: Node,
+    /// Its status, how long the answer took, and how far this machine's clock is ahead of its, ms.
+    answer: Result<(NodeStatus, Duration, Option<i64>), ClientError>,
+}
+
+pub(super) fn examine(prepared: &Prepared, passphrase: Option<&str>, running: bool) -> Result<Vec<Finding>, Failure> {
+    let key = key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?;
+    let (contacts, settings) = (&prepared.config.contacts, ClientSettings::default);
+    let (told, chain_time) = block_on(async {
+        let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
+        let any = Client::for_network(network, &key, settings())?;
+        any.resolve_names().await;
+        let (membership, client) = match InForce::read(&any, ASK).await {
+            Ok(InForce { membership, .. }) => {
+                let client = Client::with_contacts(endpoints(&membership), contacts, &key, settings())?;
+                client.resolve_names().await;
+                (membership, client)
+            }
+            Err(_) => (prepared.genesis.membership().clone(), any.clone()),
+        };
+        let told = ask_all(&client, &membership).await;
+        let is_reachable = told.iter().any(|told| told.answer.is_ok());
+        let chain_time = if is_reachable { any.chain_time(ASK).await } else { None };
+        client.close().await;
+        any.close().await;
+        Ok((told, chain_time))
+    })?;
+    let (own, others): (Vec<Told>, Vec<Told>) = told
+        .into_iter()
+        .partition(|told| is_own(&told.node, prepared.incarnation));
+    let mut findings: Vec<Finding> = own.iter().map(|own| itself(own, running)).collect();
+    if own.is_empty() {
+        let advice = "have it added with `quipu node add` and its node.pub.toml; until then it waits";
+        findings.push(Finding::doubtful(
+            "membership",
+            "the network does not list this node",
+            advice,
+        ));
+    }
+    findings.extend(others.iter().map(peer));
+    if !others.is_empty() {
+        let ahead = others.iter().filter_map(|told| told.answer.as_ref().ok()?.2);
+        findings.push(clocks(ahead.collect()));
+    }
+    findings.extend(chain_time.and_then(chain_ahead));
+    findings.extend(versions(&own, &others));
+    Ok(findings)
+}
+
+fn is_own(node: &Node, incarnation: Incarnation) -> bool {
+    node.incarnation == incarnation
+}
+
+async fn ask_all(client: &Client, membership: &Membership) -> Vec<Told> {
+    let asked = membership.nodes.iter().map(|node| {
+        let (client, node) = (client.clone(), node.clone());
+        tokio::spawn(async move {
+            let answer = ask(&client, &node).await;
+            Told { node, answer }
+        })
+    });
+    let asked: Vec<_> = asked.collect();
+    let mut told = Vec::new();
+    for answer in asked {
+        told.extend(answer.await);
+    }
+    told
+}
+
+async fn ask(client: &Client, node: &Node) -> Result<(NodeStatus, Duration, Option<i64>), ClientError> {
+    let strange = |answer: Answer| ClientError::Protocol {
+        node: node.name.clone(),
+        detail: format!("{answer:?}").chars().take(80).collect(),
+    };
+    let status = match client.call_node(node.slot, Call::Status, ASK).await? {
+        Answer::Status(status) => *status,
+        answer => return Err(strange(answer)),
+    };
+    // On a connection that is there: what is measured now is the way, not the handshake.
+    let (asked, before) = (Instant::now(), clock::wall());
+    let measures = client.call_node(node.slot, Call::Measures, ASK).await;
+    let took = asked.elapsed();
+    let ahead = match measures {
+        Ok(Answer::Measures(measures)) => ahead_ms(before.get(), took, &measures),
+        _ => None,
+    };
+    Ok((status, took, ahead))
+}
+
+/// How far this machine's clock is ahead, where the way there takes as long as the way back.
+fn ahead_ms(before: u64, took: Duration, measures: &Measures) -> Option<i64> {
+    let half = u64::try_from(took.checked_div(2)?.as_millis()).ok()?;
+    let own = i64::try_from(before.checked_add(half)?).ok()?;
+    own.checked_sub(i64::try_from(measures.now.get()).ok()?)
+}
+
+/// What the node says of itself.
+fn itself(told: &Told, running: bool) -> Finding {
+    const CHECK: &str = "this node";
+    match &told.answer {
+        Ok((status, ..)) if status.disk.full => Finding::wrong(
+            CHECK,
+            "runs, and takes no blocks: its disk is full",
+            "make room on its disk",
+        ),
+        Ok((status, ..)) if status.leader.is_none() => {
+            let advice = "a majority of the voters must run and reach each other";
+            Finding::wrong(CHECK, format!("runs as {}, and knows no leader", status.role), advice)
+        }
+        Ok((status, ..)) => {
+            let text = format!(
+                "{} runs as {}, executed to block {}",
+                status.name, status.role, status.executed.height
+            );
+            Finding::fine(CHECK, text)
+        }
+        Err(error) if running => {
+            let text = format!("runs, but does not answer at {}: {error}", told.node.address);
+            Finding::wrong(CHECK, text, "its log says why; the others reach it there, too, by UDP")
+        }
+        Err(_) => Finding::doubtful(
+            CHECK,
+            "does not run",
+            "start it: systemctl start quipu-node, or quipu-node run",
+        ),
+    }
+}
+
+fn peer(told: &Told) -> Finding {
+    const CHECK: &str = "peer";
+    let Node { name, address, .. } = &told.node;
+    match &told.answer {
+        Ok((status, took, _)) => {
+            let text = format!(
+                "{name} at {address}: {}, {:.1} ms away",
+                status.role,
+                took.as_secs_f64() * 1e3
+            );
+            Finding::fine(CHECK, text)
+        }
+        Err(ClientError::Refused { code, .. }) => {
+            let advice = "the keys here are not those that the network knows; see `quipu node list`";
+            Finding::wrong(
+                CHECK,
+                format!("{name} at {address} refuses this node: {}", code.meaning()),
+                advice,
+            )
+        }
+        Err(error) => {
+            let advice = "is it up, does its name resolve here, and is its UDP port open in both directions?";
+            Finding::doubtful(CHECK, format!("{name} at {address} does not answer: {error}"), advice)
+        }
+    }
+}
+
+/// By the median: one wrong clock elsewhere is not this node's matter.
+fn clocks(mut ahead: Vec<i64>) -> Finding {
+    const CHECK: &str = "clock";
+    ahead.sort_unstable();
+    let Some(off) = ahead.get(ahead.len() / 2).copied() else {
+        let advice = "let a time service run: `timedatectl` shows whether one does";
+        return Finding::doubtful(CHECK, "no other node could tell the time", advice);
+    };
+    let side = if off < 0 { "behind" } else { "ahead of" };
+    let said = format!("{} ms {side} the others'", off.unsigned_abs());
+    let advice = "let a time service (chrony, systemd-timesyncd) set it";
+    match off.saturating_abs() {
+        far if far >= WRONG_MS => {
+            Finding::wrong(CHECK, format!("{said}: the node does not stand for election"), advice)
+        }
+        far if far >= OFF_MS => Finding::doubtful(CHECK, said, advice),
+        _ => Finding::fine(CHECK, said),
+    }
+}
+
+/// Reports a chain whose time is ahead of this machine's clock.
+fn chain_ahead(time: TimeMs) -> Option<Finding> {
+    let ahead_ms = time.since(clock::wall());
+    (ahead_ms > CHAIN_AHEAD_WARNING_MS).then(|| {
+        let (time, seconds) = (time_text(time), ahead_ms / 1_000);
+        Finding::wrong(
+            "chain time",
+            format!("the last block is dated {time}, {seconds} s ahead of this machine's clock"),
+            "correct every node's clock; then see \"Clocks\" in docs/deployment.md",
+        )
+    })
+}
+
+/// Only where they differ is there anything to say.
+fn versions(own: &[Told], others: &[Told]) -> Option<Finding> {
+    let told = own.iter().chain(others);
+    let running = told.filter_map(|told| told.answer.as_ref().ok());
+    let mut versions: Vec<&str> = running.map(|(status, ..)| status.version.as_str()).collect();
+    versions.sort_unstable();
+    versions.dedup();
+    (versions.len() > 1).then(|| {
+        let text = format!("the nodes run {}", versions.join(" and "));
+        Finding::doubtful(
+            "versions",
+            text,
+            "end the upgrade: one node after the other, see docs/operating.md",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Verdict;
+    use super::*;
+
+    #[test]
+    fn a_clock_is_judged_by_the_median_of_the_others() {
+        let verdict = |ahead: &[i64]| clocks(ahead.to_vec()).verdict;
+        assert_eq!(verdict(&[]), Verdict::Doubtful);
+        assert_eq!(verdict(&[90_000, 3, -2]), Verdict::Fine);
+        assert_eq!(verdict(&[600, 700, 0]), Verdict::Doubtful);
+        assert_eq!(verdict(&[-90_000, -80_000, 1]), Verdict::Wrong);
+    }
+}

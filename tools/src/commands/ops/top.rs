@@ -1,0 +1,108 @@
+//! Keeps `top`: how the nodes of a network get on, second by second, on a terminal.
+//!
+//! Invariants: whoever leaves, or breaks it off, gets the terminal back as it was; a node that does not answer holds
+//! back neither the others nor the keys. Without a terminal it shows one moment, as text or as JSON.
+
+mod sample;
+mod screen;
+
+use std::io::{IsTerminal as _, stdout};
+use std::time::Duration;
+
+use clap::Args;
+use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
+use tokio::sync::mpsc;
+
+use self::sample::{View, Watcher};
+use crate::cli::{Global, Identity};
+use crate::error::Failure;
+use crate::output::Output;
+use crate::session::{Session, runtime};
+
+/// How often the nodes are asked.
+const EVERY: Duration = Duration::from_secs(1);
+/// How long a key may wait.
+const KEYS: Duration = Duration::from_millis(50);
+
+/// Monitor the nodes of a network: roles, heights, rates, queues, and where transactions wait.
+#[derive(Args, Debug)]
+pub(crate) struct Top {
+    /// Print the current status once and exit. This is the default if standard output is not a terminal.
+    #[arg(long)]
+    once: bool,
+    #[command(flatten)]
+    identity: Identity,
+}
+
+impl Top {
+    pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
+        let session = Session::open(global, &self.identity)?;
+        if self.once || output.is_json() || !stdout().is_terminal() {
+            let view = session.run(async {
+                let mut watcher = Watcher::new(&session).await?;
+                watcher.look().await;
+                tokio::time::sleep(EVERY).await;
+                Ok(watcher.look().await)
+            })?;
+            return output.data(&view.json(), screen::text(&view));
+        }
+        let runtime = runtime()?;
+        let (shows, mut views) = mpsc::channel(1);
+        runtime.spawn(async move {
+            let watched = watch(&session, &shows).await;
+            if let Err(failure) = watched {
+                let _gone = shows.send(Err(failure)).await;
+            }
+            session.client.close().await;
+        });
+        let mut terminal = ratatui::try_init()?;
+        let ended = stay(&mut terminal, &mut views);
+        ratatui::restore();
+        runtime.shutdown_timeout(Duration::from_millis(100));
+        ended
+    }
+}
+
+/// Looks again and again, until nobody wants to see it.
+async fn watch(session: &Session, shows: &mpsc::Sender<Result<View, Failure>>) -> Result<(), Failure> {
+    let mut watcher = Watcher::new(session).await?;
+    let mut beat = tokio::time::interval(EVERY);
+    beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        beat.tick().await;
+        let view = watcher.look().await;
+        if shows.send(Ok(view)).await.is_err() {
+            return Ok(());
+        }
+    }
+}
+
+/// Draws what comes until a key says that it is enough.
+fn stay(
+    terminal: &mut ratatui::DefaultTerminal,
+    views: &mut mpsc::Receiver<Result<View, Failure>>,
+) -> Result<(), Failure> {
+    let mut last = View::default();
+    let mut news = true;
+    loop {
+        while let Ok(view) = views.try_recv() {
+            (last, news) = (view?, true);
+        }
+        if std::mem::take(&mut news) {
+            terminal.draw(|frame| screen::draw(&last, frame.area(), frame.buffer_mut()))?;
+        }
+        if !event::poll(KEYS)? {
+            continue;
+        }
+        match event::read()? {
+            Event::Key(key) => {
+                let breaks = key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
+                if breaks || matches!(key.code, KeyCode::Char('q') | KeyCode::Esc) {
+                    return Ok(());
+                }
+            }
+            Event::Resize(..) => news = true,
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Keeps what `top` shows: the answers of all nodes to one round of questions, and what has changed since the last one.
+//!
+//! Invariant: a rate is what was counted between two answers of one process, over the time between them.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use quipu_crypto::id::{Slot, Term};
+use quipu_ledger::membership::Membership;
+use quipu_node::client::Client;
+use quipu_node::client_protocol::{Answer, Call, Measures, NodeStatus};
+use quipu_node::stages::{StageRead, TimesRead};
+use serde_json::{Value, json};
+
+use crate::commands::governance::reconfigure::InForce;
+use crate::error::Failure;
+use crate::session::Session;
+
+/// How long a node may take to answer.
+const ASK: Duration = Duration::from_secs(2);
+/// So many rates are remembered.
+pub(super) const REMEMBERED: usize = 240;
+
+/// Everything that one screen shows.
+#[derive(Clone, Debug, Default)]
+pub(super) struct View {
+    pub(super) network: String,
+    pub(super) nodes: Vec<NodeView>,
+    /// Transactions a second that the network has executed, the newest last.
+    pub(super) rates: VecDeque<u64>,
+    /// Of the leader, in the order in which a transaction meets them.
+    pub(super) stages: Vec<StageView>,
+}
+
+/// A node; what it does not tell is left away.
+#[derive(Clone, Debug, Default)]
+pub(super) struct NodeView {
+    pub(super) name: String,
+    pub(super) status: Option<NodeStatus>,
+    pub(super) since: Option<Since>,
+}
+
+/// What a node has done since it was asked before.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Since {
+    /// Transactions a second.
+    pub(super) rate: u64,
+    /// Of its own clients' transactions, until they were answered, us.
+    pub(super) latency: Option<(u64, u64)>,
+    /// Processors that it has kept busy, in hundredths.
+    pub(super) processor: u64,
+    /// Memory, bytes.
+    pub(super) memory: u64,
+}
+
+/// A stage since it was asked before: half and 99 of 100 transactions took no longer, us.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct StageView {
+    pub(super) name: String,
+    pub(super) waited: Option<(u64, u64)>,
+    pub(super) took: Option<(u64, u64)>,
+}
+
+/// Asks the nodes, and remembers what they have said.
+pub(super) struct Watcher {
+    network: String,
+    client: Client,
+    membership: Membership,
+    before: HashMap<Slot, (Instant, Measures)>,
+    rates: VecDeque<u64>,
+}
+
+impl Watcher {
+    pub(super) async fn new(session: &Session) -> Result<Self, Failure> {
+        let (membership, client) = InForce::or_founders(session, ASK).await?;
+        Ok(Self {
+            network: session.genesis.network_id().to_string(),
+            client,
+            membership,
+            before: HashMap::new(),
+            rates: VecDeque::new(),
+        })
+    }
+
+    /// Asks all nodes at once.
+    pub(super) async fn look(&mut self) -> View {
+        let asked = self.membership.nodes.iter().map(|node| {
+            let (client, slot) = (self.client.clone(), node.slot);
+            tokio::spawn(async move {
+                let status = client.call_node(slot, Call::Status, ASK);
+                let measures = client.call_node(slot, Call::Measures, ASK);
+                tokio::join!(status, measures)
+            })
+        });
+        let asked: Vec<_> = asked.collect();
+        let (mut nodes, mut stages, mut leads) = (Vec::new(), Vec::new(), Term::default());
+        for (node, answers) in self.membership.nodes.iter().zip(asked) {
+            let mut view = NodeView {
+                name: node.name.clone(),
+                ..NodeView::default()
+            };
+            if let Ok((status, measures)) = answers.await {
+                if let Ok(Answer::Status(status)) = status {
+                    view.status = Some(*status);
+                }
+                if let Ok(Answer::Measures(now)) = measures {
+                    let then = self.before.insert(node.slot, (Instant::now(), (*now).clone()));
+                    // A process that has begun again has nothing in common with the one before it.
+                    let then = then.filter(|(_, then)| then.usage.user_ms <= now.usage.user_ms);
+                    if let Some((when, then)) = then {
+                        view.since = Some(since(&then, &now, when.elapsed()));
+                        if let Some(status) = view.status.as_ref().filter(|status| status.leader == Some(status.slot))
+                            && status.term >= leads
+                        {
+                            (stages, leads) = (stages_since(&then, &now), status.term);
+                        }
+                    }
+                }
+            }
+            nodes.push(view);
+        }
+        let rates = nodes.iter().filter_map(|node| Some(node.since?.rate));
+        self.rates.push_back(rates.max().unwrap_or(0));
+        while self.rates.len() > REMEMBERED {
+            self.rates.pop_front();
+        }
+        View {
+            network: self.network.clone(),
+            nodes,
+            rates: self.rates.clone(),
+            stages,
+        }
+    }
+}
+
+fn stage<'a>(measures: &'a Measures, name: &str) -> Option<&'a StageRead> {
+    measures.stages.as_slice().iter().find(|stage| stage.name == name)
+}
+
+fn quantiles(times: &TimesRead) -> Option<(u64, u64)> {
+    (times.count > 0).then(|| (times.quantile(0.5), times.quantile(0.99)))
+}
+
+pub(super) fn since(then: &Measures, now: &Measures, elapsed: Duration) -> Since {
+    let ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
+    let service = |name| {
+        let (then, now) = (stage(then, name)?, stage(now, name)?);
+        Some(now.service.since(&then.service))
+    };
+    let executed = service("execution").map_or(0, |times| times.count);
+    let used = |measures: &Measures| measures.usage.user_ms.saturating_add(measures.usage.system_ms);
+    Since {
+        rate: executed.saturating_mul(1_000).checked_div(ms).unwrap_or(0),
+        latency: service("node").and_then(|times| quantiles(&times)),
+        processor: used(now)
+            .saturating_sub(used(then))
+            .saturating_mul(100)
+            .checked_div(ms)
+            .unwrap_or(0),
+        memory: now.usage.resident,
+    }
+}
+
+fn stages_since(then: &Measures, now: &Measures) -> Vec<StageView> {
+    let both = now
+        .stages
+        .as_slice()
+        .iter()
+        .filter_map(|now| Some((stage(then, &now.name)?, now)));
+    let views = both.map(|(then, now)| StageView {
+        name: now.name.clone(),
+        waited: quantiles(&now.queue.since(&then.queue)),
+        took: quantiles(&now.service.since(&then.service)),
+    });
+    views
+        .filter(|view| view.waited.is_some() || view.took.is_some())
+        .collect()
+}
+
+impl View {
+    /// The highest block that anybody has executed.
+    pub(super) fn highest(&self) -> u64 {
+        let heights = self.nodes.iter().filter_map(|node| node.status.as_ref());
+        heights.map(|status| status.executed.height.get()).max().unwrap_or(0)
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let highest = self.highest();
+        let nodes = self.nodes.iter().map(|node| {
+            let status = node.status.as_ref();
+            let of = |field: fn(&NodeStatus) -> String| status.map(field);
+            let latency = node.since.and_then(|since| since.latency);
+            json!({
+                "name": node.name,
+                "role": of(|status| status.role.clone()),
+                "term": of(|status| status.term.to_string()),
+                "executed": of(|status| status.executed.height.to_string()),
+                "behind": status.map(|status| highest.saturating_sub(status.executed.height.get()).to_string()),
+                "certified": of(|status| status.certified.to_string()),
+                "waiting": of(|status| status.waiting.to_string()),
+                "rate": node.since.map(|since| since.rate),
+                "latency_us": latency.map(|(p50, p99)| json!({"p50": p50, "p99": p99})),
+                "processor_percent": node.since.map(|since| since.processor),
+                "memory": node.since.map(|since| since.memory.to_string()),
+            })
+        });
+        json!({"network": self.network, "nodes": nodes.collect::<Vec<_>>()})
+    }
+}

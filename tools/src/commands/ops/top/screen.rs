@@ -1,0 +1,229 @@
+//! Keeps how `top` looks: the same drawing on a terminal and, without colours, as text.
+
+use quipu_node::client_protocol::NodeStatus;
+use ratatui::buffer::{Buffer, Cell};
+use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::{Color, Modifier, Style};
+use ratatui::text::{Line, Span};
+use ratatui::widgets::{Row, Sparkline, Table, Widget as _};
+
+use super::sample::{NodeView, View};
+
+/// Columns of the text.
+const WIDTH: u16 = 118;
+/// Lines that show how the rate went.
+const CHART: u16 = 4;
+
+const NODES: [(&str, u16); 12] = [
+    ("node", 16),
+    ("role", 11),
+    ("term", 6),
+    ("executed", 10),
+    ("behind", 7),
+    ("certified", 10),
+    ("tx/s", 8),
+    ("waiting", 8),
+    ("p50", 8),
+    ("p99", 8),
+    ("cpu", 6),
+    ("memory", 9),
+];
+const STAGES: [(&str, u16); 5] = [
+    ("stage", 16),
+    ("waits p50", 10),
+    ("p99", 10),
+    ("takes p50", 10),
+    ("p99", 10),
+];
+
+/// Draws a moment into `area`.
+pub(super) fn draw(view: &View, area: Rect, buffer: &mut Buffer) {
+    let nodes = u16::try_from(view.nodes.len()).unwrap_or(u16::MAX).saturating_add(1);
+    let parts = [
+        Constraint::Length(2),
+        Constraint::Length(nodes),
+        Constraint::Length(1),
+        Constraint::Length(CHART),
+        Constraint::Length(1),
+        Constraint::Min(0),
+    ];
+    let [head, table, _, chart, _, stages] = Layout::vertical(parts).areas(area);
+    title(view).render(head, buffer);
+    let highest = view.highest();
+    columns(&NODES, view.nodes.iter().map(|node| row(node, highest))).render(table, buffer);
+    let skipped = view.rates.len().saturating_sub(usize::from(chart.width));
+    let rates: Vec<u64> = view.rates.iter().copied().skip(skipped).collect();
+    Sparkline::default()
+        .data(&rates)
+        .style(Style::new().fg(Color::Green))
+        .render(chart, buffer);
+    let rows = view.stages.iter().map(|stage| {
+        let (waited, took) = (times(stage.waited), times(stage.took));
+        Row::new([stage.name.clone(), waited.0, waited.1, took.0, took.1])
+    });
+    columns(&STAGES, rows).render(stages, buffer);
+}
+
+/// The same as text, without lines that say nothing.
+pub(super) fn text(view: &View) -> String {
+    let lines = view.nodes.len().saturating_add(view.stages.len()).saturating_add(12);
+    let area = Rect::new(0, 0, WIDTH, u16::try_from(lines).unwrap_or(u16::MAX));
+    let mut buffer = Buffer::empty(area);
+    draw(view, area, &mut buffer);
+    let line = |row: u16| {
+        let cells = (0..area.width).filter_map(|column| buffer.cell((column, row)));
+        let line: String = cells.map(Cell::symbol).collect();
+        line.trim_end().to_owned()
+    };
+    let lines: Vec<String> = (0..area.height).map(line).filter(|line| !line.is_empty()).collect();
+    lines.join("\n")
+}
+
+fn title(view: &View) -> Line<'static> {
+    let leaders = view.nodes.iter().filter_map(|node| node.status.as_ref());
+    let leader = leaders
+        .filter(|status| status.leader == Some(status.slot))
+        .max_by_key(|status| status.term);
+    let leader = leader.map_or_else(|| "no leader".to_owned(), |status| format!("{} leads", status.name));
+    let rate = view.rates.back().copied().unwrap_or(0);
+    let network: String = view.network.chars().take(16).collect();
+    Line::from(vec![
+        Span::styled(
+            format!("network {network}  "),
+            Style::new().add_modifier(Modifier::BOLD),
+        ),
+        Span::raw(format!("{leader}  {rate} transactions a second  (q ends)")),
+    ])
+}
+
+fn columns<'a>(columns: &[(&'static str, u16)], rows: impl Iterator<Item = Row<'a>>) -> Table<'a> {
+    let names: Vec<&str> = columns.iter().map(|(name, _)| *name).collect();
+    let widths = columns.iter().map(|(_, width)| Constraint::Length(*width));
+    let head = Row::new(names).style(Style::new().add_modifier(Modifier::BOLD));
+    Table::new(rows, widths).header(head).column_spacing(1)
+}
+
+fn row(node: &NodeView, highest: u64) -> Row<'static> {
+    let of = |field: &dyn Fn(&NodeStatus) -> String| node.status.as_ref().map_or_else(|| "-".to_owned(), field);
+    let since =
+        |field: &dyn Fn(&super::sample::Since) -> String| node.since.as_ref().map_or_else(|| "-".to_owned(), field);
+    let (half, most) = times(node.since.and_then(|since| since.latency));
+    let role = node
+        .status
+        .as_ref()
+        .map_or("unreachable", |status| &status.role)
+        .to_owned();
+    let colour = match role.as_str() {
+        "leader" => Color::Green,
+        "follower" | "learner" => Color::Reset,
+        "unreachable" => Color::Red,
+        _ => Color::Yellow,
+    };
+    let cells = [
+        node.name.clone(),
+        role,
+        of(&|status| status.term.to_string()),
+        of(&|status| status.executed.height.to_string()),
+        of(&|status| highest.saturating_sub(status.executed.height.get()).to_string()),
+        of(&|status| status.certified.to_string()),
+        since(&|since| since.rate.to_string()),
+        of(&|status| status.waiting.to_string()),
+        half,
+        most,
+        since(&|since| format!("{} %", since.processor)),
+        since(&|since| format!("{} MiB", since.memory >> 20)),
+    ];
+    Row::new(cells).style(Style::new().fg(colour))
+}
+
+fn times(times: Option<(u64, u64)>) -> (String, String) {
+    times.map_or_else(
+        || ("-".to_owned(), "-".to_owned()),
+        |(half, most)| (time(half), time(most)),
+    )
+}
+
+/// Three digits or so, with their unit.
+fn time(micros: u64) -> String {
+    match micros {
+        0..1_000 => format!("{micros} us"),
+        1_000..100_000 => format!("{}.{} ms", micros / 1_000, (micros / 100) % 10),
+        100_000..10_000_000 => format!("{} ms", micros / 1_000),
+        _ => format!("{} s", micros / 1_000_000),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_crypto::id::{Height, Slot, Term};
+
+    use super::*;
+    use crate::commands::ops::top::sample::{Since, StageView};
+
+    fn node(slot: u32, role: &str, executed: u64) -> NodeView {
+        let mut status = NodeStatus {
+            network: Default::default(),
+            slot: Slot(slot),
+            name: format!("node{slot}"),
+            role: role.to_owned(),
+            term: Term(3),
+            leader: Some(Slot(2)),
+            tip: Default::default(),
+            commit: Height(executed),
+            executed: Default::default(),
+            waiting: 5,
+            version: String::new(),
+            disk: Default::default(),
+            clock: Default::default(),
+            certified: Height(executed.saturating_sub(1)),
+            arriving: None,
+            accused: Vec::new(),
+        };
+        status.executed.height = Height(executed);
+        let latency = Some((950, 12_345));
+        let since = Since {
+            rate: 1_200,
+            latency,
+            processor: 87,
+            memory: 300 << 20,
+        };
+        NodeView {
+            name: status.name.clone(),
+            status: Some(status),
+            since: Some(since),
+        }
+    }
+
+    #[test]
+    fn a_moment_is_drawn_with_every_node_and_where_transactions_wait() {
+        let silent = NodeView {
+            name: "node3".to_owned(),
+            ..NodeView::default()
+        };
+        let stage = StageView {
+            name: "log".to_owned(),
+            waited: Some((80, 1_500)),
+            took: Some((120_000, 20_000_000)),
+        };
+        let view = View {
+            network: "0123456789abcdef0123".to_owned(),
+            nodes: vec![node(1, "follower", 90), node(2, "leader", 100), silent],
+            rates: [0, 600, 1_200].into(),
+            stages: vec![stage],
+        };
+        insta::assert_snapshot!(text(&view));
+    }
+
+    #[test]
+    fn a_small_terminal_breaks_nothing() {
+        let view = View {
+            nodes: vec![node(1, "leader", 1); 40],
+            rates: [7; 240].into(),
+            ..View::default()
+        };
+        for (width, height) in [(0, 0), (1, 1), (20, 5), (300, 100)] {
+            let area = Rect::new(0, 0, width, height);
+            draw(&view, area, &mut Buffer::empty(area));
+        }
+    }
+}

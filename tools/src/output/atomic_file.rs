@@ -1,0 +1,140 @@
+//! Writes a new file under a hidden name beside its place, until it is whole.
+//!
+//! Invariants: what has its name is whole and on the disk; nothing is replaced; what fails leaves nothing. A draft is
+//! locked while it is written, so the next run can recognise and remove that of a killed process.
+
+use std::ffi::OsString;
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
+
+use crate::error::Failure;
+
+/// A file that is being written.
+#[derive(Debug)]
+pub(crate) struct Draft {
+    path: PathBuf,
+    draft: PathBuf,
+    /// Holds the lock.
+    file: File,
+}
+
+impl Draft {
+    /// Begins a file that is to be `path`.
+    pub(crate) fn file(path: &Path) -> Result<(Self, File), Failure> {
+        let Some(name) = path.file_name() else {
+            let text = format!("'{}' is no name for something new", path.display());
+            return Err(Failure::usage(text));
+        };
+        if path.symlink_metadata().is_ok() {
+            let text = format!("{} is there already; nothing was changed", path.display());
+            return Err(Failure::general("exists", text).hint("choose another name, or remove it"));
+        }
+        let mut hidden = OsString::from(".");
+        hidden.push(name);
+        hidden.push(".unfinished");
+        let draft = path.with_file_name(hidden);
+        let failed = |error: io::Error| match error.kind() {
+            io::ErrorKind::AlreadyExists => {
+                let text = format!("another process is writing {}", path.display());
+                Failure::general("exists", text).hint("wait for it to end, or choose another name")
+            }
+            _ => Failure::file(path, "make", &error),
+        };
+        let file = create(&draft).map_err(failed)?;
+        let writer = file.try_clone();
+        let path = path.to_owned();
+        let begun = Self { path, draft, file };
+        Ok((begun, writer.map_err(Failure::from)?))
+    }
+
+    /// Gives it its name. All of it must be on the disk.
+    pub(crate) fn keep(self) -> io::Result<()> {
+        // Opened first: a failure after the rename would leave a file that blocks the next attempt.
+        let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let parent = File::open(parent.unwrap_or(Path::new(".")))?;
+        match renameat_with(CWD, &self.draft, CWD, &self.path, RenameFlags::NOREPLACE) {
+            // Not every file system can make sure that nothing is replaced.
+            Err(Errno::INVAL | Errno::NOSYS) if self.path.symlink_metadata().is_err() => {
+                fs::rename(&self.draft, &self.path)?;
+            }
+            renamed => renamed?,
+        }
+        parent.sync_all()
+    }
+}
+
+/// Removes what was not kept. If that fails, the next run does it.
+impl Drop for Draft {
+    fn drop(&mut self) {
+        if is_at(&self.file, &self.draft) {
+            let _left = fs::remove_file(&self.draft);
+        }
+    }
+}
+
+/// Creates and locks a draft, in place of an abandoned one. Fails with `AlreadyExists` if another process has it.
+fn create(draft: &Path) -> io::Result<File> {
+    if let Ok(found) = draft.symlink_metadata() {
+        let left = found.is_file().then(|| File::open(draft).ok()).flatten();
+        let _locked = left.map(|left| lock(left, draft)).transpose()?;
+        fs::remove_file(draft)?;
+    }
+    lock(File::create_new(draft)?, draft)
+}
+
+fn lock(file: File, path: &Path) -> io::Result<File> {
+    // Other errors mean that the file system has no locks.
+    if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) || !is_at(&file, path) {
+        return Err(io::ErrorKind::AlreadyExists.into());
+    }
+    Ok(file)
+}
+
+/// Whether `path` still names `file`.
+fn is_at(file: &File, path: &Path) -> bool {
+    matches!((file.metadata(), path.symlink_metadata()), (Ok(open), Ok(named)) if open.ino() == named.ino())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    fn names(dir: &Path) -> Vec<String> {
+        let entries = fs::read_dir(dir).unwrap();
+        let mut names: Vec<String> = entries
+            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            .collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn what_has_its_name_is_whole_and_nothing_is_replaced() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("new");
+        let (draft, mut file) = Draft::file(&path).unwrap();
+        file.write_all(b"one").unwrap();
+        assert_eq!(names(home.path()), [".new.unfinished"]);
+        assert_eq!(Draft::file(&path).unwrap_err().code, "exists", "another one is at work");
+        assert_eq!(names(home.path()), [".new.unfinished"], "whose draft stays");
+        draft.keep().unwrap();
+        assert_eq!(names(home.path()), ["new"]);
+        assert_eq!(Draft::file(&path).unwrap_err().code, "exists");
+
+        // The name was taken while it was made.
+        let path = home.path().join("late");
+        let (draft, mut file) = Draft::file(&path).unwrap();
+        file.write_all(b"two").unwrap();
+        fs::write(&path, "first").unwrap();
+        assert_eq!(draft.keep().unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(fs::read_to_string(&path).unwrap(), "first");
+        assert_eq!(names(home.path()), ["late", "new"], "what failed leaves nothing");
+    }
+}

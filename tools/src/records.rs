@@ -1,0 +1,154 @@
+//! Reader for files of records as people save them: CSV, NDJSON or JSON, in any common encoding, plain or gzipped.
+//!
+//! Open an [`Input`], then iterate over [`Rows`]. Each [`Row`] has its line and gives its fields by name. The bytes
+//! pass through `input`, `unpack`, `decode` and `lines`. Then `json` reads JSON, and `cells`, `header`, `table` and
+//! `suspects` read CSV.
+//!
+//! Memory use does not depend on the number of rows. Input that can be read in two ways is refused, or reported in
+//! [`Findings`]; every guess has an override in [`ReadOptions`].
+
+mod cells;
+mod decode;
+mod findings;
+mod header;
+mod input;
+mod json;
+mod lines;
+mod options;
+mod row;
+mod suspects;
+mod table;
+#[cfg(test)]
+mod tests;
+mod unpack;
+
+use serde_json::{Value, json};
+
+pub(crate) use self::findings::{Findings, Problem, quoted};
+pub(crate) use self::input::Input;
+use self::json::Objects;
+use self::lines::Lines;
+use self::options::Format;
+pub(crate) use self::options::ReadOptions;
+pub(crate) use self::row::Row;
+use self::table::Table;
+use crate::error::Failure;
+
+/// Longest line or record in bytes of UTF-8. It exceeds a transaction's limit because only one field may be stored.
+const MAX_RECORD_BYTES: usize = 16 << 20;
+/// Most columns of a CSV row.
+const MAX_COLUMNS: usize = 65_536;
+/// The header is searched for in this many non-blank rows at the start.
+const SAMPLE_ROWS: usize = 100;
+/// The search also ends after this many bytes.
+const SAMPLE_BYTES: usize = 1 << 20;
+/// Most bytes accepted from a pipe, which is copied to a temporary file.
+const MAX_PIPE_BYTES: u64 = 1 << 30;
+/// Largest ratio of decompressed to compressed size.
+const MAX_GZIP_RATIO: u64 = 250;
+/// The ratio is checked only above this decompressed size.
+const GZIP_ALLOWANCE: u64 = 16 << 20;
+
+/// The rows of an input. After an error, the iterator ends.
+pub(crate) struct Rows {
+    input: Input,
+    source: Source,
+    detected: Detected,
+    findings: Findings,
+    failed: bool,
+}
+
+enum Source {
+    Table(Box<Table>),
+    Objects(Objects),
+}
+
+/// How an input is read, whether guessed or given as an option.
+#[derive(Clone, Debug)]
+struct Detected {
+    format: Format,
+    gzip: bool,
+    encoding: &'static str,
+    bom: bool,
+}
+
+impl Rows {
+    /// Starts at the beginning of `input`. `key` is a field that every row has: it identifies the header of a CSV file.
+    pub(crate) fn open(input: &Input, options: &ReadOptions, key: &str) -> Result<Self, Failure> {
+        Self::detect(input, options, key).map_err(|problem| input.refuse(problem))
+    }
+
+    fn detect(input: &Input, options: &ReadOptions, key: &str) -> Result<Self, Problem> {
+        let mut findings = Findings::default();
+        let open = || Lines::open(input, options);
+        let lines = open()?;
+        let format = match options.format {
+            Some(format) => format,
+            None => json::detect(open()?, input.is_named_csv())?,
+        };
+        let detected = Detected {
+            format,
+            gzip: lines.gzip,
+            encoding: lines.text().encoding.name(),
+            bom: lines.text().bom,
+        };
+        if lines.text().looks_like_utf8 {
+            let name = detected.encoding;
+            findings.warn(format!(
+                "the text is valid UTF-8; read as {name}, its non-ASCII letters are probably garbled"
+            ));
+        }
+        let source = match format {
+            Format::Csv => Source::Table(Box::new(Table::open(&open, options, key, &mut findings)?)),
+            Format::Ndjson | Format::Json => Source::Objects(Objects::new(lines, format)),
+        };
+        Ok(Self {
+            input: input.clone(),
+            source,
+            detected,
+            findings,
+            failed: false,
+        })
+    }
+
+    /// The notes and warnings about the rows read so far. Show them to the user after the last row.
+    pub(crate) fn findings(&mut self) -> &mut Findings {
+        &mut self.findings
+    }
+
+    /// How the input is read, as pairs of a JSON field name and its value.
+    pub(crate) fn detected(&self) -> Vec<(&'static str, Value)> {
+        let Detected {
+            format,
+            gzip,
+            encoding,
+            bom,
+        } = &self.detected;
+        let mut pairs = vec![
+            ("format", json!(format.name())),
+            ("compression", json!(if *gzip { "gzip" } else { "none" })),
+            ("encoding", json!(encoding)),
+            ("byte_order_mark", json!(bom)),
+        ];
+        if let Source::Table(table) = &self.source {
+            pairs.extend(table.detected());
+        }
+        pairs
+    }
+}
+
+impl Iterator for Rows {
+    type Item = Result<Row, Failure>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.failed {
+            return None;
+        }
+        let row = match &mut self.source {
+            Source::Table(table) => table.next(&mut self.findings),
+            Source::Objects(objects) => objects.next(),
+        };
+        self.failed = row.is_err();
+        row.map_err(|problem| self.input.refuse(problem)).transpose()
+    }
+}

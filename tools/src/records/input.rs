@@ -1,0 +1,159 @@
+//! A file or a pipe that can be read from its start any number of times.
+//!
+//! An import reads its input to detect the format, to check every record, and to send. A pipe is therefore copied to
+//! an unnamed temporary file, but only as far as a reader has come, so that endless input is refused early.
+
+use std::fs::{File, Metadata};
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::{MAX_PIPE_BYTES, Problem};
+use crate::error::Failure;
+
+/// An opened input. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Input(Arc<Shared>);
+
+struct Shared {
+    name: PathBuf,
+    /// The input itself, or the copy of a pipe.
+    file: File,
+    origin: Origin,
+}
+
+enum Origin {
+    /// A regular file, as it was when it was opened.
+    File(Box<Metadata>),
+    Pipe(Mutex<Pipe>),
+}
+
+struct Pipe {
+    /// `None` after the end: a terminal would otherwise be asked for more.
+    source: Option<Box<dyn Read + Send>>,
+    copied: u64,
+    limit: u64,
+}
+
+impl Input {
+    /// Opens `path`, or standard input if it is `-`.
+    pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
+        if path == Path::new("-") {
+            return Self::from_pipe(Path::new("standard input"), Box::new(io::stdin()), MAX_PIPE_BYTES);
+        }
+        let failed = |error| Failure::file(path, "read", &error);
+        let file = File::open(path).map_err(failed)?;
+        let metadata = file.metadata().map_err(failed)?;
+        if !metadata.is_file() {
+            return Self::from_pipe(path, Box::new(file), MAX_PIPE_BYTES);
+        }
+        Ok(Self(Arc::new(Shared {
+            name: path.to_owned(),
+            file,
+            origin: Origin::File(Box::new(metadata)),
+        })))
+    }
+
+    pub(super) fn from_pipe(name: &Path, source: Box<dyn Read + Send>, limit: u64) -> Result<Self, Failure> {
+        let pipe = Pipe {
+            source: Some(source),
+            copied: 0,
+            limit,
+        };
+        Ok(Self(Arc::new(Shared {
+            name: name.to_owned(),
+            file: tempfile::tempfile().map_err(|error| Failure::file(name, "read", &copy_failed(&error)))?,
+            origin: Origin::Pipe(Mutex::new(pipe)),
+        })))
+    }
+
+    /// The path, or "standard input".
+    pub(crate) fn name(&self) -> &Path {
+        &self.0.name
+    }
+
+    /// The failure for a problem of this input.
+    pub(crate) fn refuse(&self, problem: Problem) -> Failure {
+        match problem {
+            Problem::Io(error) => Failure::file(self.name(), "read", &error),
+            Problem::Content { ref advice, .. } => Failure::usage(format!("{}: {problem}", self.name().display()))
+                .hint(format_args!("nothing was sent; {advice}")),
+        }
+    }
+
+    /// Fails if the file was written to since it was opened, for example by an export that is still running.
+    pub(crate) fn check_unchanged(&self) -> Result<(), Failure> {
+        let Origin::File(before) = &self.0.origin else {
+            return Ok(());
+        };
+        let now = self.0.file.metadata().map_err(|error| self.refuse(error.into()))?;
+        if (now.len(), now.modified().ok()) == (before.len(), before.modified().ok()) {
+            return Ok(());
+        }
+        Err(self.refuse(Problem::whole("changed while it was checked").advise("try again when it is complete")))
+    }
+
+    pub(super) fn is_named_csv(&self) -> bool {
+        let extension = self.name().extension();
+        extension.is_some_and(|extension| extension.eq_ignore_ascii_case("csv"))
+    }
+
+    pub(super) fn reader(&self) -> Reader {
+        Reader {
+            input: self.clone(),
+            position: 0,
+        }
+    }
+}
+
+/// Reads an input from its start, independently of other readers.
+pub(super) struct Reader {
+    input: Input,
+    pub(super) position: u64,
+}
+
+impl Read for Reader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Shared { file, origin, .. } = &*self.input.0;
+        if let Origin::Pipe(pipe) = origin {
+            let mut pipe = pipe.lock().unwrap_or_else(PoisonError::into_inner);
+            if self.position >= pipe.copied {
+                pipe.copy_more(file)?;
+            }
+        }
+        let count = file.read_at(buffer, self.position)?;
+        self.position = self.position.saturating_add(count as u64);
+        Ok(count)
+    }
+}
+
+impl Pipe {
+    fn copy_more(&mut self, copy: &File) -> io::Result<()> {
+        const CHUNK: u64 = 64 << 10;
+        if let Some(source) = &mut self.source
+            && self.copied <= self.limit
+        {
+            let mut chunk = Vec::new();
+            if (source.take(CHUNK).read_to_end(&mut chunk)? as u64) < CHUNK {
+                self.source = None;
+            }
+            copy.write_all_at(&chunk, self.copied)
+                .map_err(|error| copy_failed(&error))?;
+            self.copied = self.copied.saturating_add(chunk.len() as u64);
+        }
+        if self.copied > self.limit {
+            let text = format!("is longer than {} MiB, the limit for a pipe", self.limit >> 20);
+            return Err(Problem::whole(text).advise("save it to a file and give that").into());
+        }
+        Ok(())
+    }
+}
+
+fn copy_failed(error: &io::Error) -> io::Error {
+    let folder = std::env::temp_dir();
+    io::Error::other(format!(
+        "it must be copied to {} (set TMPDIR to change that), which failed: {error}",
+        folder.display()
+    ))
+}

@@ -1,0 +1,7 @@
+//! HEADER
+
+pub(crate) mod certification;
+pub(crate) mod chain_time;
+pub(crate) mod recoveries;
+pub(crate) mod signer;
+pub(crate) mod submit;

@@ -1,0 +1,212 @@
+//! Keeps what everything has in common that a majority of the voters has signed: how a node is asked for it, what a
+//! reader may demand of it, how it is shown, and why it is not taken.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::{BlockId, Height, TimeMs, TransactionId};
+use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
+use quipu_ledger::proof::ProofFault;
+use quipu_ledger::receipt::{Certified, Demands, ReceiptFault, Signer};
+use quipu_node::client_protocol::{Answer, Call};
+use quipu_node::clock;
+use serde_json::{Value, json};
+
+use crate::commands::data::block;
+use crate::error::{Exit, Failure};
+use crate::output::format::{read_block_name, read_duration, time_text, with};
+use crate::rpc::recoveries;
+use crate::session::Session;
+
+/// Pause before the nodes are asked again whether a certificate has come.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The longest wait for the answer to a request for a fresh block.
+const REFRESH_WAIT: Duration = Duration::from_secs(1);
+
+/// Requirements that a proof file must meet.
+#[derive(Args, Debug)]
+pub(crate) struct Demanded {
+    /// A block that you know to be in the chain. Nodes that left the network before this block then cannot forge a
+    /// proof.
+    #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name)]
+    trust: Option<(Height, Hash)>,
+    /// Reject a proof whose certified block is older than this, by this machine's clock.
+    #[arg(long, value_name = "TIME", value_parser = read_duration)]
+    max_age: Option<Duration>,
+}
+
+impl Demanded {
+    pub(crate) fn demands(&self) -> Demands {
+        demands(self.trust, self.max_age)
+    }
+}
+
+/// The demands of who knows a block, or takes nothing older, or neither.
+pub(crate) fn demands(trust: Option<(Height, Hash)>, max_age: Option<Duration>) -> Demands {
+    Demands {
+        trust,
+        not_before: max_age.map(ago),
+    }
+}
+
+/// The time that was so long ago.
+fn ago(age: Duration) -> TimeMs {
+    let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+    TimeMs(clock::wall().get().saturating_sub(age))
+}
+
+/// Asks until a majority has signed what it takes to prove `what`.
+pub(crate) async fn ask(session: &Session, call: Call, wait: Duration, what: &str) -> Result<Answer, Failure> {
+    let begun = Instant::now();
+    let mut is_first_attempt = true;
+    loop {
+        let left = wait.saturating_sub(begun.elapsed());
+        match session.call(call.clone(), left).await? {
+            Answer::NotCertified if left > PAUSE => {
+                if std::mem::take(&mut is_first_attempt) && matches!(call, Call::ProveState { .. }) {
+                    extend_new_chain(session, left.div_f32(4.0).min(REFRESH_WAIT)).await;
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+            Answer::NotCertified => {
+                let text = format!("{what} is committed, but no majority has signed what came of it yet");
+                return Err(Failure::new(Exit::Unavailable, "not_certified", text).hint(
+                    "try again, or give it longer with --timeout; `quipu network status` shows up to where each node \
+                     has a certificate",
+                ));
+            }
+            answer => return Ok(answer),
+        }
+    }
+}
+
+/// Asks for an empty block if no header commits to a state after the genesis yet. That is so on a new network without
+/// transactions, which would otherwise never get the block that a state proof needs.
+async fn extend_new_chain(session: &Session, wait: Duration) {
+    let newest = session.call(Call::Block { height: None }, wait).await;
+    if let Ok((Some(newest), _)) = newest.and_then(block::read)
+        && newest.block.header().executed.height == Height::ZERO
+    {
+        ask_for_block(session, newest.block.header().time.plus(1), wait).await;
+    }
+}
+
+/// Asks the leader for a block dated `time` or later. The caller's next request shows whether there is one.
+async fn ask_for_block(session: &Session, time: TimeMs, wait: Duration) {
+    // The leader adds a block to settle whether a transaction that expires at this time can still arrive.
+    let lookup = Call::Lookup {
+        id: TransactionId(Hash::ZERO),
+        expires_at: Some(time),
+    };
+    let _best_effort = session.call(lookup, wait).await;
+}
+
+/// The result of verifying a receipt or a proof that a node has sent.
+pub(crate) type Verdict<T> = Result<T, ProofFault>;
+
+/// Calls `fetch` with the remaining time until its result meets `max_age`. Each time the result is too old, this asks
+/// the network for a fresh block. Returns the last verdict if no fresh one arrives within `wait`.
+pub(crate) async fn fetch_fresh<T>(
+    session: &Session,
+    max_age: Option<Duration>,
+    wait: Duration,
+    fetch: impl AsyncFn(Duration) -> Result<Verdict<T>, Failure>,
+) -> Result<Verdict<T>, Failure> {
+    let begun = Instant::now();
+    let left = || wait.saturating_sub(begun.elapsed());
+    // No block can be zero seconds old by the time it is verified.
+    let can_refresh = max_age.is_some_and(|age| !age.is_zero());
+    // A sole voter dates the block by the time that is asked for, so ask for a recent one.
+    let recently = ago(Duration::from_millis(MAX_TIME_AHEAD_MS));
+    let mut verdict = fetch(wait).await?;
+    while let Err(ProofFault::Certification(ReceiptFault::TooOld { not_before, .. })) = verdict
+        && can_refresh
+        && left() > PAUSE
+    {
+        ask_for_block(session, not_before.max(recently), left().min(REFRESH_WAIT)).await;
+        tokio::time::sleep(PAUSE).await;
+        verdict = match fetch(left()).await {
+            Err(_) if left() <= PAUSE => break,
+            fetched => fetched?,
+        };
+    }
+    Ok(verdict)
+}
+
+/// Why a `receipt` or a `proof` is not taken. `from` says where it came from.
+pub(crate) fn refused(from: &str, what: &str, fault: &ProofFault) -> Failure {
+    let (code, message) = if fault.is_lie() {
+        (format!("false_{what}"), format!("{from}: the {what} is false: {fault}"))
+    } else {
+        let message = format!("{from}: the {what} is not enough: {}", said(fault));
+        ("not_proven".to_owned(), message)
+    };
+    let hint = match fault {
+        ProofFault::Certification(ReceiptFault::NotShown { certified, .. }) => format!(
+            "get it again with the same --trust; or compare its block {certified} with `quipu block show {certified}` \
+             of a node that you trust"
+        ),
+        ProofFault::Certification(ReceiptFault::TooOld { .. }) => format!(
+            "get the {what} with --max-age, which asks a quiet network for a fresh block; if that fails, allow a \
+             greater age, and check this machine's clock and `quipu network status`"
+        ),
+        ProofFault::Past(_) => "get it again without --at, or verify it without --max-age".to_owned(),
+        ProofFault::Certification(ReceiptFault::NeedsTrust(_)) => format!(
+            "if you know that block from a source that you trust, name it with --trust; or get the {what} again \
+             without --trust"
+        ),
+        _ => "do not rely on it; ask the nodes of another organisation".to_owned(),
+    };
+    Failure::new(Exit::Verification, code, message).hint(hint)
+}
+
+/// The fault for people: times as dates.
+fn said(fault: &ProofFault) -> String {
+    match fault {
+        ProofFault::Certification(ReceiptFault::TooOld { time, not_before }) => format!(
+            "its certified block is of {}, which is before {}",
+            time_text(*time),
+            time_text(*not_before)
+        ),
+        other => other.to_string(),
+    }
+}
+
+/// As fields of what was proven.
+pub(crate) fn fields(certified: &Certified) -> [(&'static str, Value); 5] {
+    let signer = |signer: &Signer| json!({"node": signer.node, "organisation": signer.organisation});
+    let block = with(
+        block_json(certified.block),
+        [("time", json!(time_text(certified.time)))],
+    );
+    [
+        ("executed_by", json!(time_text(certified.executed_by))),
+        ("certified", block),
+        ("signers", certified.signers.iter().map(signer).collect()),
+        ("membership", block_json(certified.in_force)),
+        ("recoveries", recoveries::to_json(&certified.recoveries)),
+    ]
+}
+
+fn block_json(block: BlockId) -> Value {
+    json!({"height": block.height.to_string(), "hash": block.hash.to_string()})
+}
+
+/// As lines below what was proven.
+pub(crate) fn lines(certified: &Certified) -> String {
+    let Certified {
+        block, in_force, time, ..
+    } = certified;
+    let text = format!(
+        "\nexecuted      by {}\ncertified     {} {}, {}\nvoters        {} {}",
+        time_text(certified.executed_by),
+        block.height,
+        block.hash,
+        time_text(*time),
+        in_force.height,
+        in_force.hash,
+    );
+    text + &recoveries::lines(&certified.recoveries)
+}

@@ -1,0 +1,37 @@
+//! Expiry times that work while the chain's time is ahead of this machine's clock.
+//!
+//! Expiry is judged by block time, which never goes back. After blocks from a wrong clock, everything that is signed by
+//! the right time has expired already, so lifetimes must count from the chain's time until the clocks catch up.
+
+use std::time::Duration;
+
+use quipu_crypto::id::TimeMs;
+use quipu_node::clock;
+use quipu_node::operations::health::CHAIN_AHEAD_WARNING_MS;
+
+use crate::output::Output;
+use crate::output::format::time_text;
+use crate::session::Session;
+
+/// Longest wait for the chain's time, unless `--timeout` is given. If no node answers, the command's main call says so.
+pub(crate) const WAIT: Duration = Duration::from_secs(5);
+
+/// The chain's time, if it is ahead of this machine's clock. Warns if it is far ahead.
+pub(crate) async fn if_ahead(session: &Session, output: Output) -> Option<TimeMs> {
+    let time = session.client.chain_time(session.timeout.unwrap_or(WAIT)).await?;
+    let ahead_ms = time.since(clock::wall());
+    if ahead_ms > CHAIN_AHEAD_WARNING_MS {
+        output.note(format_args!(
+            "warning: the chain's time is {}, {} s ahead of this machine's clock; the expiry counts from there",
+            time_text(time),
+            ahead_ms / 1_000
+        ));
+    }
+    (ahead_ms > 0).then_some(time)
+}
+
+/// The end of a `lifetime` that starts now, or at `chain_time` if that is later.
+pub(crate) fn expiry(chain_time: Option<TimeMs>, lifetime: Duration) -> TimeMs {
+    let start = clock::wall().max(chain_time.unwrap_or_default());
+    start.plus(u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX))
+}

@@ -1,0 +1,40 @@
+//! Keeps a file that is checked against a genesis, without any network.
+//!
+//! Invariant: of a file that is too long to be what it should, no more is read than shows that.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::PathBuf;
+
+use clap::Args;
+use quipu_ledger::block::Block;
+
+use crate::error::Failure;
+use crate::session::read_genesis;
+
+/// The file to verify and the genesis to verify it against.
+#[derive(Args, Debug)]
+pub(crate) struct Offline {
+    /// The file to verify.
+    file: PathBuf,
+    /// The genesis file, from a trusted source.
+    #[arg(long, value_name = "FILE")]
+    genesis: PathBuf,
+}
+
+impl Offline {
+    /// The bytes of the file, `cap` and one at most, and block 0.
+    pub(crate) fn read(&self, cap: usize) -> Result<(Vec<u8>, Block), Failure> {
+        let genesis = read_genesis(&self.genesis)?.block();
+        let most = u64::try_from(cap).unwrap_or(u64::MAX).saturating_add(1);
+        let mut bytes = Vec::new();
+        let read = File::open(&self.file).and_then(|file| file.take(most).read_to_end(&mut bytes));
+        read.map_err(|error| Failure::file(&self.file, "read", &error))?;
+        Ok((bytes, genesis))
+    }
+
+    /// The file, as messages name it.
+    pub(crate) fn name(&self) -> String {
+        self.file.display().to_string()
+    }
+}
