@@ -4,9 +4,12 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
+use quipu_client::client::{Client, ClientSettings, KnownNetwork, ReadOptions};
+use quipu_client::protocol::{Answer, Call, Consistency};
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::{key_file, random};
-use quipu_genesis::{ceremony, text::write_time};
+use quipu_genesis::ceremony;
+use quipu_genesis::text::write_time;
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::proof::{Question, StateProof};
@@ -14,8 +17,6 @@ use quipu_ledger::receipt::Demands;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::state::StateKey;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
-use quipu_node::client::{Client, ClientSettings, KnownNetwork, ReadOptions};
-use quipu_node::client_protocol::{Answer, Call, Consistency};
 use quipu_node::clock;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;

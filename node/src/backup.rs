@@ -4,13 +4,14 @@
 //! has executed; one backup is made at a time, and one for each id, however often it is asked for; the caller chooses
 //! no path. Leaves what a backup is to `quipu_ledger::backup`.
 
-mod folder;
+mod create;
 mod restore;
 
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
+use quipu_client::protocol::{Answer, Unavailable};
 use quipu_crypto::id::{BlockId, Height, Slot};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::Items;
@@ -19,14 +20,13 @@ use quipu_ledger::store::{Store, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use self::folder::Folder;
+use self::create::Folder;
 pub use self::restore::{RestoreError, Restored, restore};
-use crate::client_protocol::{Answer, Unavailable};
-use crate::client_service::AWAIT_WAIT;
+use crate::api::service::AWAIT_WAIT;
 use crate::clock;
 use crate::config::ConfigFile;
-use crate::scrub;
-use crate::status::SharedStatus;
+use crate::storage::scrubber;
+use crate::telemetry::status::SharedStatus;
 
 /// How far a backup is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,7 +133,7 @@ impl Backups {
     fn spawn(&self, id: [u8; 16]) {
         let inner = Arc::clone(&self.0);
         let work = move || {
-            scrub::be_least_urgent();
+            scrubber::be_least_urgent();
             let state = inner.make(id);
             inner.tell(id, state);
         };

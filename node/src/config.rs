@@ -2,13 +2,18 @@
 //!
 //! Order: flag, environment, file, default. Unknown fields are errors: a mistyped name must not be ignored.
 
+pub(crate) mod admin;
 mod extra;
+pub mod http;
+pub mod node_dir;
+pub mod staging;
 mod text;
 mod timing;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use quipu_client::client::Endpoint;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::limits::MIN_FREE_BYTES;
@@ -17,10 +22,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::extra::ExtraSections;
 pub use self::timing::Timing;
-use crate::client::Endpoint;
-use crate::http;
-use crate::operations::Operations;
-use crate::scrub::Pace;
+use crate::api::admin::Operations;
+use crate::api::http;
+use crate::storage::scrubber::Pace;
 
 /// Name of the configuration in a node's directory.
 pub const CONFIG_FILE: &str = "node.toml";
@@ -76,7 +80,7 @@ pub struct ConfigFile {
     pub history: History,
     /// The HTTP API and the explorer; none where the section is left away.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http: Option<http::settings::Settings>,
+    pub http: Option<crate::config::http::Settings>,
     /// What operators can ask over HTTP.
     #[serde(default)]
     pub operations: Operations,

@@ -2,8 +2,12 @@
 //! the node's status, and the node goes on, for one liar must not stop it.
 //!
 //! Invariants: a file is written only when it convinces whoever has the genesis; one of each kind for each node, so a
-//! liar fills no disk. What waits to be proven is dropped at a start. Leaves noticing to [`crate::witness`], and the
-//! one lie at which a node must stop to [`crate::contradiction`].
+//! liar fills no disk. What waits to be proven is dropped at a start. Leaves noticing to [`crate::evidence::equivocation`], and the
+//! one lie at which a node must stop to [`crate::evidence::fork`].
+
+pub mod divergence;
+pub mod equivocation;
+pub mod fork;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -14,6 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use quipu_client::protocol::Accused;
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::Block;
 use quipu_ledger::evidence::{Evidence, Guilty, Lie, Overruled, Said, SignedHeader};
@@ -21,9 +26,8 @@ use quipu_ledger::rules::Ancestors;
 use quipu_ledger::snapshot::SignedManifest;
 use quipu_ledger::store::{Store, StoreError};
 
-use crate::client_protocol::Accused;
-use crate::status::SharedStatus;
-use crate::witness::Suspicion;
+use crate::evidence::equivocation::Suspicion;
+use crate::telemetry::status::SharedStatus;
 
 /// How often it looks whether a majority has certified the truth meanwhile.
 const LOOK: Duration = Duration::from_secs(1);

@@ -11,12 +11,12 @@
 //! | step | who | thread |
 //! | --- | --- | --- |
 //! | a call comes in on a client's stream | [`network`] (`service`), [`client_service`] | tokio |
-//! | waits in a lane of whoever brings it ([`fair`]), with the way back to it ([`reply`]) | [`door::Door`] | |
-//! | size, network, known id, expiry, rights, signatures in a batch | [`admit::Admitter`] | admit |
+//! | waits in a lane of whoever brings it ([`fair`]), with the way back to it ([`reply`]) | [`mempool::ingress::Door`] | |
+//! | size, network, known id, expiry, rights, signatures in a batch | [`mempool::admission::Admitter`] | admit |
 //! | waits here until its fate is known; forwarded to the leader | [`replica`] (`answer`) | replica |
-//! | waits in its sender's lane; cut when there is room; sealed | [`pool::Pool`], [`replica`] (`lead`) | replica |
+//! | waits in its sender's lane; cut when there is room; sealed | [`mempool::pool::Pool`], [`replica`] (`lead`) | replica |
 //! | appended, replicated, committed | `quipu_consensus::raft` | replica |
-//! | at a follower: chain rules, proposer, votes, senders | [`inspect::Inspector`] | inspect |
+//! | at a follower: chain rules, proposer, votes, senders | [`validation::Inspector`] | inspect |
 //! | held until this node has executed what the block names | [`replica`] (`follow`) | replica |
 //! | signed by the voters for a certificate, while the disk syncs | [`replica`] (`certify`) | replica |
 //! | a change of membership, as its administrators ask | [`replica`] (`change`), told by [`members`] | replica |
@@ -27,7 +27,7 @@
 //! Admission and inspection share out large batches of signatures among the [`checkers`].
 //!
 //! A linearizable read goes to the leader for a height ([`replica`], `read`) and is served by [`client_service`] from
-//! the store once this node has executed it. A peer that is behind gets old blocks through [`executor::fetch`].
+//! the store once this node has executed it. A peer that is behind gets old blocks through [`storage::executor::fetch`].
 //!
 //! How long each step takes, and how long transactions wait before it, is counted in [`stages`] as it happens (blocks
 //! on their way through the loop in [`passage`]); [`usage`] has what the process takes of its machine. A client reads
@@ -52,7 +52,7 @@
 //! - A block enters the engine only when every signature in it was verified and this node has itself found the
 //!   `executed` quadruple that it names, or the block repeats its parent's.
 //! - A signature for a certificate leaves after its block and the record of it are durable, so that no node ever signs
-//!   two blocks of one place. What others sign is verified by the [`inspect::Inspector`]; what a certificate proves is
+//!   two blocks of one place. What others sign is verified by the [`validation::Inspector`]; what a certificate proves is
 //!   said by `quipu_ledger::certificate::judge` alone.
 //! - A node goes on through every lie but one: where a majority has signed another block than the one that is committed
 //!   here, it keeps the evidence and stops ([`contradiction`]). So does a node that is wrong itself: a majority has
@@ -72,56 +72,22 @@
 //! over before it begins.
 #![forbid(unsafe_code)]
 
-pub mod address;
-pub mod admit;
+pub mod api;
 pub mod backup;
-pub mod behind;
-pub mod chain_block;
-pub mod checkers;
-pub mod client;
-pub mod client_protocol;
-pub mod client_service;
 pub mod clock;
 pub mod config;
-pub mod contradiction;
-pub mod damage;
-pub mod divergence;
-pub mod door;
+pub mod event_loop;
 pub mod evidence;
-pub mod executor;
-pub mod fair;
-pub mod gate;
-pub mod history;
-pub mod http;
-pub mod images;
-pub mod init;
-pub mod inspect;
-pub mod inspect_peers;
-pub mod keys;
+pub(crate) mod inbox;
 pub mod limits;
-pub mod log_writer;
-pub mod logs;
-pub mod members;
+pub mod membership;
+pub mod mempool;
 pub mod network;
-pub mod operations;
-pub mod passage;
-pub mod peer_protocol;
-pub mod pool;
-pub mod prune;
-pub mod reload;
+pub mod protocol;
+pub mod queue;
 pub mod replica;
-pub mod reply;
-pub mod request_file;
-pub mod run;
-pub mod scrub;
-pub mod space;
-pub mod stages;
-pub mod staging;
 pub mod start;
-pub mod status;
-pub mod suppliers;
-pub mod usage;
-pub mod verified;
-pub mod watermark;
-pub mod witness;
-pub mod youngest;
+pub mod storage;
+pub mod sync;
+pub mod telemetry;
+pub mod validation;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use quipu_consensus::engine::Settings;
 use quipu_ledger::limits::{BLOCK_CUT_BYTES, MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS, MAX_TRANSACTION_BYTES};
 
-use crate::fair::Room;
-use crate::peer_protocol::MAX_PEER_FRAME_BYTES;
+use crate::protocol::peer::MAX_PEER_FRAME_BYTES;
+use crate::queue::fair::Room;
 
 /// How often the replica is told the time, ms.
 pub const TICK_MS: u64 = 10;

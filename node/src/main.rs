@@ -1,9 +1,9 @@
 //! # quipu-node: the daemon
 //!
 //! Thin: reads the command line, sets up logs and signals, and calls `init`, `start` or the check of a configuration.
-// tidy(unsafe): `command::signals` ignores two signals through libc; the lint table denies unsafe code elsewhere
+// tidy(unsafe): `cli::signals` ignores two signals through libc; the lint table denies unsafe code elsewhere
 
-mod command;
+mod cli;
 
 use std::process::ExitCode;
 
@@ -20,15 +20,15 @@ struct FlushLogs;
 
 impl Drop for FlushLogs {
     fn drop(&mut self) {
-        quipu_node::logs::flush();
+        quipu_node::telemetry::logging::flush();
     }
 }
 
 fn main() -> ExitCode {
-    let command = command::Cli::parse();
+    let command = cli::Cli::parse();
     let _flush = FlushLogs;
     match command.run() {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => command::report(&error),
+        Err(error) => cli::report(&error),
     }
 }

@@ -5,20 +5,20 @@
 //! Invariants: executed <= min(committed, own durable); own durable <= appended. A block enters the engine only when
 //! this node has itself found the quadruple that the block names. Leaves clock, threads, disk and sockets to `run`.
 
-mod agreement;
-mod answer;
-mod certify;
-mod chain;
-mod change;
-mod clocks;
+mod certificates;
+mod clock_skew;
 mod event;
 mod execution;
-mod follow;
-mod lead;
-mod read;
-mod refused;
+mod execution_quorum;
+mod follower;
+mod forwarding;
+mod pending;
+mod proposer;
+mod read_index;
+mod reconfiguration;
+mod result_mismatch;
 mod time;
-mod waiting;
+mod tips;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::iter;
@@ -33,24 +33,24 @@ use quipu_ledger::block::Executed;
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::rules::ChainTip;
 
-use self::agreement::Agreement;
-use self::certify::Certifying;
-use self::chain::Chain;
-use self::clocks::Clocks;
+use self::certificates::Certifying;
+use self::clock_skew::Clocks;
 pub use self::event::{Action, Event, ExecutedBlock, Origin, Ticket};
-use self::follow::Held;
-use self::lead::Leading;
-pub(crate) use self::lead::vote_entries;
-use self::read::Reads;
-use self::refused::Refused;
-use self::waiting::Waiting;
-use crate::chain_block::{ChainBlock, to_wire};
+use self::execution_quorum::Agreement;
+use self::follower::Held;
+use self::pending::Waiting;
+use self::proposer::Leading;
+pub(crate) use self::proposer::vote_entries;
+use self::read_index::Reads;
+use self::result_mismatch::Refused;
+use self::tips::Chain;
 use crate::config::Timing;
-use crate::keys::Keys;
 use crate::limits::{ENOUGH_TRANSACTIONS, POOL_ROOM};
+use crate::membership::keyring::Keys;
+use crate::mempool::pool::Pool;
 use crate::network;
-use crate::peer_protocol::PeerFrame;
-use crate::pool::Pool;
+use crate::protocol::block::{ChainBlock, to_wire};
+use crate::protocol::peer::PeerFrame;
 
 /// The engine under a replica.
 pub type BoxedEngine = Box<dyn Engine<Block = ChainBlock> + Send>;

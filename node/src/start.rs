@@ -5,13 +5,13 @@
 //! where the disk did not answer; a node claims its start before it takes part; a second process on the same directory
 //! is refused.
 
-mod bring_up;
-mod kept;
-mod newcomer;
-mod parts;
-mod place;
-pub mod recover;
-pub mod restore;
+mod components;
+pub mod force_recover;
+mod identity;
+pub mod load;
+mod rollback_check;
+mod state_sync;
+mod syncing_service;
 
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -23,20 +23,23 @@ use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::membership::Node;
 use quipu_ledger::store::{Executor, LogChange, Store, StoreError, Workers};
 
-use self::kept::Kept;
-use self::parts::Parts;
+use self::components::Parts;
+use self::rollback_check::Kept;
+use crate::api::admin::Server;
+use crate::api::admin::health::Health;
+use crate::api::admin::systemd::Supervised;
+use crate::api::http;
+use crate::api::http::HttpError;
+use crate::api::reload::SharedCredentials;
 use crate::clock::{SystemEntropy, Ticks};
-use crate::config::{self, ConfigError, ConfigFile, DATA_DIR, ExtraSections, GENESIS_FILE, KEY_FILE, NEXT_KEY_FILE};
-use crate::http::{self, HttpError};
-use crate::init::{self, InitError};
-use crate::logs::LogFilter;
+use crate::config::node_dir::InitError;
+use crate::config::{
+    self, ConfigError, ConfigFile, DATA_DIR, ExtraSections, GENESIS_FILE, KEY_FILE, NEXT_KEY_FILE, node_dir,
+};
+use crate::event_loop::Ended;
 use crate::network::NetworkError;
-use crate::operations::Server;
-use crate::operations::health::Health;
-use crate::operations::supervisor::Supervised;
-use crate::reload::SharedCredentials;
-use crate::run::Ended;
-use crate::watermark::WatermarkError;
+use crate::storage::watermark::WatermarkError;
+use crate::telemetry::logging::LogFilter;
 
 /// Name of the file that a running node holds a lock on.
 pub const LOCK_FILE: &str = "LOCK";
@@ -206,7 +209,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<Prepared, StartEr
         path: genesis_path,
         message: error.to_string(),
     })?;
-    let (incarnation, _) = init::read_incarnation(&dir.join(DATA_DIR))?;
+    let (incarnation, _) = node_dir::read_incarnation(&dir.join(DATA_DIR))?;
     let founder = genesis.membership().node_by_key(&key.public());
     if let Some(node) = founder.filter(|node| node.incarnation != incarnation) {
         return Err(StartError::WrongIncarnation {
@@ -271,24 +274,23 @@ async fn take_part(
     restore_genesis(prepared, &store).map_err(wrong)?;
     let mut stop = std::pin::pin!(stop);
     let place = tokio::select! {
-        place = place::find(prepared, &store) => place?,
+        place = identity::find(prepared, &store) => place?,
         () = &mut stop => return Ok(Ended::Stopped),
     };
     let store = tokio::select! {
-        store = bring_up::run(prepared, &place, store) => store?,
+        store = state_sync::run(prepared, &place, store) => store?,
         () = &mut stop => return Ok(Ended::Stopped),
     };
     let workers = Workers::new(prepared.config.execution.threads).map_err(wrong)?;
     let executor = Executor::open_with(&store, workers).map_err(wrong)?;
     let ticks = Ticks::start();
-    let begins = restore::Start {
+    let begins = load::Start {
         node: &place.node,
         keys: &place.keys,
         watermark: kept.watermark,
         settings: prepared.extra.timing.engine_settings(),
     };
-    let restart =
-        restore::read(&store, executor.executed(), &begins, ticks.now(), &mut SystemEntropy).map_err(failed)?;
+    let restart = load::read(&store, executor.executed(), &begins, ticks.now(), &mut SystemEntropy).map_err(failed)?;
     kept.compare(prepared, &store, starts, &restart)?;
     if let Some(from) = restart.cut {
         tracing::error!(%from, "the chain is damaged there, above what is executed: it is cut, and fetched again");
@@ -350,14 +352,14 @@ fn open_store(prepared: &Prepared, data: &Path) -> Result<Store, StartError> {
     };
     let options = prepared.config.store();
     let network = prepared.genesis.network_id();
-    let (incarnation, used) = init::read_incarnation(data)?;
+    let (incarnation, used) = node_dir::read_incarnation(data)?;
     let exists = data.join("CURRENT").try_exists();
     let exists = exists.map_err(|error| failed(error.to_string()))?;
     if !exists && used {
         return Err(StartError::LostStore { data: data.to_owned() });
     }
     if used {
-        kept::look_before_opening(prepared, data)?;
+        rollback_check::look_before_opening(prepared, data)?;
     }
     let store = if used {
         Store::open_with(data, &options).map_err(|error| failed(error.to_string()))?
@@ -381,7 +383,7 @@ fn open_store(prepared: &Prepared, data: &Path) -> Result<Store, StartError> {
         )));
     }
     if !used {
-        init::mark_used(data, incarnation)?;
+        node_dir::mark_used(data, incarnation)?;
     }
     Ok(store)
 }

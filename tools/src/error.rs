@@ -8,15 +8,15 @@ use std::fmt::Display;
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quipu_client::change_request::RequestFileError;
+use quipu_client::client::ClientError;
+use quipu_client::protocol::{ChangeRefusal, CloseCode, Rejection, Unavailable};
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key_file::KeyFileError;
 use quipu_genesis::ReadError;
 use quipu_genesis::ceremony::SignError;
 use quipu_genesis::file::FileError;
 use quipu_ledger::codec::DecodeError;
-use quipu_node::client::ClientError;
-use quipu_node::client_protocol::{ChangeRefusal, CloseCode, Rejection, Unavailable};
-use quipu_node::request_file::RequestFileError;
 
 use crate::output::format::time_text;
 

@@ -10,12 +10,12 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quipu_client::client::{Client, ClientSettings, Endpoint, KnownNetwork};
+use quipu_client::protocol::{Answer, Call, Consistency, Rejection};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Membership;
-use quipu_node::client::{Client, ClientSettings, Endpoint, KnownNetwork};
-use quipu_node::client_protocol::{Answer, Call, Consistency, Rejection};
 use quipu_node::config::Contact;
 use tokio::runtime::Runtime;
 
@@ -232,7 +232,8 @@ pub(crate) fn endpoints(membership: &Membership) -> Vec<Endpoint> {
 
 /// What waits for the network while others work.
 pub(crate) fn runtime() -> Result<Runtime, Failure> {
-    quipu_node::network::runtime().map_err(|error| Failure::general("system", format!("cannot start threads: {error}")))
+    quipu_client::transport::runtime()
+        .map_err(|error| Failure::general("system", format!("cannot start threads: {error}")))
 }
 
 /// Runs what waits for the network.

@@ -13,9 +13,9 @@ use quipu_genesis::{NodeFile, ceremony};
 use quipu_ledger::backup::{BackupError, Manifest, Progress};
 use quipu_ledger::store::{OpenError, Store};
 
-use crate::config::{CONFIG_FILE, DATA_DIR, GENESIS_FILE};
-use crate::init::{self, InitError, Wish};
-use crate::staging::Staging;
+use crate::config::node_dir::{InitError, Wish};
+use crate::config::staging::Staging;
+use crate::config::{CONFIG_FILE, DATA_DIR, GENESIS_FILE, node_dir};
 
 /// What was made.
 #[derive(Clone, Debug)]
@@ -112,14 +112,14 @@ pub fn restore(backup: &Path, genesis: &Path, wish: &Wish, progress: Progress<'_
     if !staging.is_vacant(allowed).map_err(failed(dir))? {
         return Err(RestoreError::Exists { dir: dir.clone() });
     }
-    let public = init::stage(&staging, wish, &init::usual(wish.listen)).map_err(|error| match error {
+    let public = node_dir::stage(&staging, wish, &node_dir::usual(wish.listen)).map_err(|error| match error {
         InitError::Exists { dir } => RestoreError::Exists { dir },
         other => other.into(),
     })?;
     let data = staging.path().join(DATA_DIR);
     manifest.copy_store(backup, &data, progress)?;
     Store::renew(&data, public.incarnation)?;
-    init::mark_used(&data, public.incarnation)?;
+    node_dir::mark_used(&data, public.incarnation)?;
     if !has_genesis {
         let copy = staging.path().join(GENESIS_FILE);
         fs::write(&copy, genesis_bytes)

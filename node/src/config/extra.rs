@@ -7,7 +7,7 @@ use toml::Spanned;
 use toml::de::{DeTable, Deserializer};
 
 use super::{ConfigFile, Timing};
-use crate::http::Proxy;
+use crate::api::http::Proxy;
 
 /// The name of each field of [`ExtraSections`].
 const SECTIONS: &[&str] = &["timing", "proxy"];

@@ -84,7 +84,7 @@ mod tests {
             let error = read(text).unwrap_err();
             assert!(error.contains(cause), "{cause}: {error}");
         }
-        for text in ["\u{feff}log = \"INFO\"\r", "log = \"warn,quipu_node::http,quinn=off\""] {
+        for text in ["\u{feff}log = \"INFO\"\r", "log = \"warn,crate::api::http,quinn=off\""] {
             assert_eq!(read(text.as_bytes()), Ok(Vec::new()));
         }
     }

@@ -7,18 +7,19 @@
 use std::sync::Arc;
 
 use quinn::Incoming;
+use quipu_client::protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CloseCode};
+use quipu_client::transport::close::close;
+use quipu_client::transport::quic;
+use quipu_client::transport::tls::{protocol, proven_key};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-use super::close::close;
-use super::identity::{protocol, proven_key};
+use super::context::Shared;
 use super::session::{self, Peer};
-use super::shared::Shared;
-use super::{bulk, service, transport};
-use crate::client_protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CloseCode};
-use crate::peer_protocol::{BULK_ALPN, PEER_ALPN};
+use super::{bulk, client_connection};
+use crate::protocol::peer::{BULK_ALPN, PEER_ALPN};
 
 /// The protocols that a node accepts. It picks the first one that the other side offers.
 pub(crate) const PROTOCOLS: [&[u8]; 4] = [PEER_ALPN, BULK_ALPN, CLIENT_ALPN_2, CLIENT_ALPN];
@@ -94,7 +95,7 @@ fn peer(shared: &Shared, key: PublicKey, connection: &quinn::Connection) -> Opti
     let slot = shared.directory.borrow().slot_of(&key);
     match slot {
         Some(slot) if slot < shared.settings.slot => {
-            transport::welcome_peer(connection);
+            quic::welcome_peer(connection);
             Some(slot)
         }
         Some(_) => {
@@ -120,8 +121,8 @@ async fn client(shared: &Arc<Shared>, key: PublicKey, connection: quinn::Connect
         close(&connection, CloseCode::Full);
         return;
     };
-    transport::welcome_client(&connection);
-    service::run(shared, key, connection).await;
+    quic::welcome_client(&connection);
+    client_connection::run(shared, key, connection).await;
     drop(ticket);
 }
 

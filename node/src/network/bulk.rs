@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{RecvStream, SendStream};
+use quipu_client::protocol::CloseCode;
+use quipu_client::transport::close::close;
+use quipu_client::transport::frame::{FrameReader, framed};
 use quipu_crypto::id::Slot;
 use tokio::time::{sleep, timeout};
 
 use super::PeerAddress;
-use super::close::close;
+use super::context::Shared;
 use super::dial::{connect, jittered};
-use super::frame::{FrameReader, framed};
 use super::peers::{Session, SessionTag};
 use super::session::{End, accept, begin, end_of, preamble};
-use super::shared::Shared;
-use crate::client_protocol::CloseCode;
-use crate::peer_protocol::BULK_ALPN;
+use crate::protocol::peer::BULK_ALPN;
 
 /// Pause before a broken bulk connection is dialled again.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -10,18 +10,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::ClientConfig;
+use quipu_client::protocol::CloseCode;
+use quipu_client::transport::connect::first_to_connect;
+use quipu_client::transport::quic;
+use quipu_client::transport::resolve::{DnsError, resolve};
+use quipu_client::transport::tls::SERVER_NAME;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::connect::first_to_connect;
-use super::resolve::{DnsError, resolve};
+use super::PeerAddress;
+use super::context::Shared;
 use super::session::{self, Peer};
-use super::shared::Shared;
-use super::{PeerAddress, transport};
-use crate::client_protocol::CloseCode;
-use crate::network::identity::SERVER_NAME;
-use crate::peer_protocol::PEER_ALPN;
+use crate::protocol::peer::PEER_ALPN;
 
 /// Longest wait for the answer to a dial; the first packet is repeated after 60 ms, 180 ms, 420 ms.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -185,7 +186,7 @@ async fn handshake(
     let refused = |error: &dyn std::fmt::Display| DialError::Refused(format!("{address}: {error}"));
     let (crypto, other_key) = shared.identity.client(key, alpn).map_err(|error| refused(&error))?;
     let mut config = ClientConfig::new(Arc::new(crypto));
-    config.transport_config(Arc::new(transport::dialling(shared.times())));
+    config.transport_config(Arc::new(quic::dialling(shared.times())));
     let listening = shared.endpoint.local_addr().map_err(|error| refused(&error))?;
     let is_dual_stack = listening.is_ipv6() && listening.ip().is_unspecified();
     let socket = if is_dual_stack || listening.is_ipv4() == address.is_ipv4() {

@@ -16,8 +16,8 @@ use tokio::sync::{mpsc, watch};
 
 use super::backlog::{Backlog, Totals, transmitted};
 use super::bulk::Lane;
-use super::queue::Queue;
-use crate::peer_protocol::MAX_PEER_FRAME_BYTES;
+use super::send_queue::Queue;
+use crate::protocol::peer::MAX_PEER_FRAME_BYTES;
 
 /// Most bytes that wait on a session for its control stream.
 const CONTROL_QUEUE: usize = 16 * 1024 * 1024;

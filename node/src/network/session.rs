@@ -9,6 +9,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream};
+use quipu_client::protocol::CloseCode;
+use quipu_client::transport::close::close;
+use quipu_client::transport::frame::{Batch, FrameError, FrameReader, decode_frame, framed};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use tokio::sync::mpsc;
@@ -16,14 +19,11 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::bulk::{self, Lane};
-use super::close::close;
-use super::frame::{Batch, FrameError, FrameReader, decode_frame, framed};
+use super::context::Shared;
 use super::peers::{Entered, Session, SessionTag};
-use super::queue::Queue;
-use super::shared::Shared;
+use super::send_queue::Queue;
 use super::{PeerAddress, PeerEvent};
-use crate::client_protocol::CloseCode;
-use crate::peer_protocol::{MAX_PEER_FRAME_BYTES, PEER_VERSION, Preamble};
+use crate::protocol::peer::{MAX_PEER_FRAME_BYTES, PEER_VERSION, Preamble};
 
 /// Longest preamble, bytes.
 pub(crate) const MAX_PREAMBLE_BYTES: usize = 64;

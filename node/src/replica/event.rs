@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quipu_client::protocol::{ChangeRefusal, Receipt, Rejection};
 use quipu_consensus::input::{FetchId, PersistSeq, SessionId};
 use quipu_consensus::message::Message;
 use quipu_consensus::output::{Class, Evidence, LogOperation};
@@ -17,12 +18,11 @@ use quipu_ledger::result::TransactionResult;
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::transaction::VerifiedTransaction;
 
-use crate::chain_block::ChainBlock;
-use crate::client_protocol::{ChangeRefusal, Receipt, Rejection};
-use crate::contradiction::Contradiction;
-use crate::divergence::Divergence;
-use crate::inspect::Signed;
-use crate::members::Standing;
+use crate::evidence::divergence::Divergence;
+use crate::evidence::fork::Contradiction;
+use crate::membership::Standing;
+use crate::protocol::block::ChainBlock;
+use crate::validation::Signed;
 
 /// Names somebody who waits for an answer at this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

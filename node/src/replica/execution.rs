@@ -8,8 +8,8 @@ use quipu_consensus::input::Input;
 use quipu_consensus::message::Report;
 
 use super::{Action, ExecutedBlock, Moment, Replica};
-use crate::chain_block::configuration;
 use crate::limits::EXECUTION_QUEUE_BLOCKS;
+use crate::protocol::block::configuration;
 
 impl Replica {
     /// Executes what is committed and durable here, a bounded number of blocks ahead.

@@ -1,6 +1,7 @@
 //! The replica's use of time: exchanging clocks with peers, staying out of leadership while the own clock is wrong, and
 //! choosing the time of a block. See `docs/consensus.md`, "Block time".
 
+use quipu_client::protocol::ClockStatus;
 use quipu_consensus::input::{Input, SessionId, Tick};
 use quipu_crypto::id::{Slot, TimeMs};
 use quipu_ledger::block::{Header, Items};
@@ -8,9 +9,8 @@ use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::membership::MembershipRecord;
 
 use super::{Action, Moment, Replica, frame};
-use crate::client_protocol::ClockStatus;
 use crate::limits::CLOCK_INTERVAL_MS;
-use crate::peer_protocol::PeerFrame;
+use crate::protocol::peer::PeerFrame;
 
 /// How far a sole voter moves the chain's time in a block without a witness; see [`Replica::time_for`].
 const UNWITNESSED_STEP_MS: u64 = 1_000;

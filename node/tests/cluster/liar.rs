@@ -7,7 +7,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::processes::{Processes, put};
+use quipu_client::client::Client;
+use quipu_client::protocol::{Answer, Call, CloseCode, Unavailable};
 use quipu_consensus::output::Class;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::{PublicKey, SecretKey};
@@ -16,13 +17,13 @@ use quipu_ledger::block::Block;
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::evidence::{Evidence, SignedHeader};
 use quipu_ledger::vote::EngineId;
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Answer, Call, CloseCode, Unavailable};
 use quipu_node::config::KEY_FILE;
 use quipu_node::network::{CallHandler, Directory, Network, NetworkSettings, PeerAddress, PeerEvent, encode_frame};
-use quipu_node::peer_protocol::PeerFrame;
-use quipu_node::reply::Reply;
+use quipu_node::protocol::peer::PeerFrame;
+use quipu_node::protocol::responder::Reply;
 use tokio::sync::{mpsc, watch};
+
+use crate::processes::{Processes, put};
 
 const WAIT: Duration = Duration::from_secs(10);
 

@@ -3,23 +3,23 @@
 //!
 //! `QUIPU_CHAOS_SECONDS` says for how long, `QUIPU_CHAOS_SEED` which faults, `QUIPU_CHAOS_NODES` how many nodes.
 
-use crate::history;
-
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use history::forks::fork;
+use history::{Act, Copy, Fate, Recorded, checker};
+use quipu_client::client::Client;
+use quipu_consensus::simulator::random::Random;
+use quipu_ledger::result::{Outcome, Reason};
+use quipu_node::limits::ENGINE_SETTINGS;
+use quipu_testkit::{by_tier, first_seed, number};
+
+use crate::history;
 use crate::lab::Lab;
 use crate::lab::load::{Habits, Load};
 use crate::lab::nemesis::Nemesis;
 use crate::processes::copies;
-use history::forks::fork;
-use history::{Act, Copy, Fate, Recorded, checker};
-use quipu_consensus::simulator::random::Random;
-use quipu_ledger::result::{Outcome, Reason};
-use quipu_node::client::Client;
-use quipu_node::limits::ENGINE_SETTINGS;
-use quipu_testkit::{by_tier, first_seed, number};
 
 /// What the clients do where nothing else is wanted.
 const LOAD: Habits = Habits {

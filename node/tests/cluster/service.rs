@@ -4,7 +4,8 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::processes::{Processes, body, put};
+use quipu_client::client::Client;
+use quipu_client::protocol::{Answer, Call, Rejection};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::key::SecretKey;
@@ -12,9 +13,9 @@ use quipu_crypto::signature::Signature;
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Answer, Call, Rejection};
 use quipu_node::clock;
+
+use crate::processes::{Processes, body, put};
 
 const DEADLINE: Duration = Duration::from_secs(10);
 

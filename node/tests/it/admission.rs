@@ -2,22 +2,23 @@
 
 use std::sync::Arc;
 
-use crate::founding::{BEGIN_MS, Founding, slot_of};
+use quipu_client::protocol::{ClockStatus, DiskStatus, NodeStatus};
 use quipu_consensus::input::SessionId;
 use quipu_crypto::id::{Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::store::Store;
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
-use quipu_node::admit::Admitter;
-use quipu_node::client_protocol::{ClockStatus, DiskStatus, NodeStatus};
 use quipu_node::clock;
-use quipu_node::door::Door;
 use quipu_node::limits::ADMISSION_ROOM;
-use quipu_node::members::Members;
-use quipu_node::stages::Stages;
-use quipu_node::status::SharedStatus;
-use quipu_node::verified::VerifiedMemory;
+use quipu_node::membership::Members;
+use quipu_node::mempool::admission::Admitter;
+use quipu_node::mempool::ingress::Door;
+use quipu_node::telemetry::latency::Stages;
+use quipu_node::telemetry::status::SharedStatus;
+use quipu_node::validation::signature_cache::VerifiedMemory;
+
+use crate::founding::{BEGIN_MS, Founding, slot_of};
 
 fn signed(founding: &Founding, sender: &SecretKey, nonce: u8) -> SignedTransaction {
     let body = TransactionBody {

@@ -5,18 +5,19 @@
 
 use std::sync::Arc;
 
-use crate::cluster::{Cluster, Doors};
-use crate::founding::{BEGIN_MS, Founding, slot_of};
+use quipu_client::protocol::Rejection;
 use quipu_consensus::message::{Append, Message, VoteAnswer, VoteSignature};
 use quipu_crypto::id::{BlockId, Height, Slot, Term, TimeMs};
 use quipu_ledger::block::{Body, Executed, Items};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::rules::{self, ChainTip, NoAncestors};
-use quipu_node::chain_block::{ChainBlock, to_wire};
-use quipu_node::client_protocol::Rejection;
-use quipu_node::inspect::{ChainNews, Inspector, Known};
 use quipu_node::limits::{EXECUTION_WAIT_MS, UNEXECUTED_BLOCKS};
-use quipu_node::verified::VerifiedMemory;
+use quipu_node::protocol::block::{ChainBlock, to_wire};
+use quipu_node::validation::signature_cache::VerifiedMemory;
+use quipu_node::validation::{ChainNews, Inspector, Known};
+
+use crate::cluster::{Cluster, Doors};
+use crate::founding::{BEGIN_MS, Founding, slot_of};
 
 #[test]
 fn a_single_node_orders_executes_and_answers() {

@@ -24,11 +24,11 @@ use clap::{Args, ValueEnum};
 use keys::{KeySpace, Keys};
 use load::Load;
 use presign::{MEMORY_MIB, Plan, Supply};
+use quipu_client::protocol::{Call, Consistency};
 use quipu_crypto::id::Slot;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::client_protocol::{Call, Consistency};
 use serde_json::Value;
 
 use crate::cli::{Global, Identity};

@@ -4,12 +4,12 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quipu_client::protocol::{Answer, Call};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TimeMs, TransactionId};
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::proof::ProofFault;
 use quipu_ledger::receipt::{Certified, Demands, ReceiptFault, Signer};
-use quipu_node::client_protocol::{Answer, Call};
 use quipu_node::clock;
 use serde_json::{Value, json};
 

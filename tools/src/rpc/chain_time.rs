@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use quipu_crypto::id::TimeMs;
+use quipu_node::api::admin::health::CHAIN_AHEAD_WARNING_MS;
 use quipu_node::clock;
-use quipu_node::operations::health::CHAIN_AHEAD_WARNING_MS;
 
 use crate::output::Output;
 use crate::output::format::time_text;

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
+use quipu_client::client::Client;
+use quipu_client::protocol::Call;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::{Block, Items};
 use quipu_ledger::recovery::Recovered;
-use quipu_node::client::Client;
-use quipu_node::client_protocol::Call;
 use serde_json::{Value, json};
 
 use crate::error::Failure;

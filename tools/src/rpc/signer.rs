@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use quipu_client::protocol::Consistency;
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::random;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
-use quipu_node::client_protocol::Consistency;
 
 use crate::error::Failure;
 use crate::output::Output;

@@ -6,9 +6,9 @@
 
 use std::time::{Duration, Instant};
 
+use quipu_client::client::{Client, ClientError};
+use quipu_client::protocol::{Answer, Call, Receipt, Rejection};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::client::{Client, ClientError};
-use quipu_node::client_protocol::{Answer, Call, Receipt, Rejection};
 use quipu_node::clock;
 
 use crate::error::{Exit, Failure};

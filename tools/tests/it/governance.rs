@@ -5,6 +5,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use quipu_client::change_request::RequestFile;
+use quipu_client::client::{Client, ClientSettings, KnownNetwork};
+use quipu_client::protocol::Answer;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
@@ -12,9 +15,6 @@ use quipu_genesis::ceremony;
 use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
-use quipu_node::client::{Client, ClientSettings, KnownNetwork};
-use quipu_node::client_protocol::Answer;
-use quipu_node::request_file::RequestFile;
 use serde_json::{Value, json};
 
 use crate::organisations::Network as Consortium;
@@ -96,7 +96,7 @@ impl Consortium {
             memo: Vec::new(),
         };
         let transaction = SignedTransaction::sign(body, &sender).unwrap();
-        quipu_node::network::runtime().unwrap().block_on(async {
+        quipu_client::transport::runtime().unwrap().block_on(async {
             let (network, key) = (KnownNetwork::new(genesis.block()), self.secret("clerk-acme"));
             let client = Client::for_network(network, &key, ClientSettings::default()).unwrap();
             client.submit(&transaction, Duration::from_secs(60)).await.unwrap()

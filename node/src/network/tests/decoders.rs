@@ -1,6 +1,8 @@
 //! Whatever bytes come: no panic, no more memory than has arrived, and nothing is read that would not be written so.
 
 use proptest::prelude::*;
+use quipu_client::protocol::{Answer, Call, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, Measures, Request, Response};
+use quipu_client::transport::frame::{FrameReader, framed};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::signature::Signature;
@@ -9,12 +11,10 @@ use quipu_ledger::codec;
 use quipu_ledger::vote::{EngineId, SignatureEntry};
 
 use super::{clock, read_height};
-use crate::client_protocol::{Answer, Call, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, Measures, Request, Response};
-use crate::network::frame::{FrameReader, framed};
 use crate::network::{FrameError, decode_frame, encode_frame};
-use crate::peer_protocol::{MAX_PEER_FRAME_BYTES, PeerFrame, Preamble};
-use crate::stages::{BUCKETS, Capped, MAX_STAGES, StageRead, TimesRead};
-use crate::usage::{ThreadUsage, Usage};
+use crate::protocol::peer::{MAX_PEER_FRAME_BYTES, PeerFrame, Preamble};
+use crate::telemetry::latency::{BUCKETS, Capped, MAX_STAGES, StageRead, TimesRead};
+use crate::telemetry::process::{ThreadUsage, Usage};
 
 /// What a reader makes of a stream.
 fn read(bytes: &[u8], cap: usize) -> Result<Vec<Vec<u8>>, FrameError> {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quipu_client::protocol::CloseCode;
 use quipu_consensus::input::SessionId;
 use quipu_consensus::output::Class;
 use quipu_crypto::id::Slot;
 
 use super::{Echo, Node, clock, pair, read_height};
-use crate::client_protocol::CloseCode;
 use crate::network::{Directory, PeerEvent, encode_frame};
-use crate::peer_protocol::{PeerFrame, TransactionBytes};
+use crate::protocol::peer::{PeerFrame, TransactionBytes};
 
 /// Bytes that begin with a number.
 fn numbered(number: u64, length: usize) -> TransactionBytes {

@@ -5,11 +5,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use quipu_client::client::Client;
+use quipu_client::protocol::{Answer, Call};
 use quipu_crypto::id::Height;
 use quipu_ledger::store::Store;
 use quipu_ledger::store::db::schema::{Family, height_key};
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Answer, Call};
 use rocksdb::DB;
 
 use super::{runtime, write};
@@ -105,7 +105,7 @@ fn a_rotten_table_is_found_by_the_scrubber_and_repaired_from_a_peer() {
             .await;
         assert!(status.disk.damaged > 0, "{status:?}");
         // The pass may be over before the peers have answered.
-        let all = |status: &quipu_node::client_protocol::NodeStatus| status.disk.repaired >= status.disk.damaged;
+        let all = |status: &quipu_client::protocol::NodeStatus| status.disk.repaired >= status.disk.damaged;
         network.status_of(&client, 2, "repaired", all).await;
         assert_eq!(compare(&network, &client, tip).await, 0, "no reader has met the damage");
         client.close().await;

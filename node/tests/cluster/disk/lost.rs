@@ -6,14 +6,16 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_client::protocol::Answer;
 use quipu_consensus::message::{Hello, Message};
 use quipu_crypto::id::{BlockId, Incarnation, Term};
 use quipu_ledger::rules::{ChainTip, NoAncestors};
 use quipu_ledger::store::db::schema::Family;
-use quipu_node::client_protocol::Answer;
-use quipu_node::init::{self, Wish};
-use quipu_node::inspect::{Finding, Inspector};
-use quipu_node::{config, watermark};
+use quipu_node::config;
+use quipu_node::config::node_dir;
+use quipu_node::config::node_dir::Wish;
+use quipu_node::storage::watermark;
+use quipu_node::validation::{Finding, Inspector};
 
 use super::damage::change;
 use super::{copy_directory, runtime, write};
@@ -125,7 +127,7 @@ fn a_fresh_directory_with_the_old_key_is_refused_with_advice() {
         listen: "127.0.0.1:1".parse().unwrap(),
         passphrase: None,
     };
-    init::init(&wish).unwrap();
+    node_dir::init(&wish).unwrap();
     for file in [config::KEY_FILE, config::GENESIS_FILE] {
         std::fs::copy(network.dir(0).join(file), dir.join(file)).unwrap();
     }

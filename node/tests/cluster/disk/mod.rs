@@ -12,8 +12,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use processes::{Processes, put};
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Answer, Receipt};
+use quipu_client::client::Client;
+use quipu_client::protocol::{Answer, Receipt};
 
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_multi_thread()

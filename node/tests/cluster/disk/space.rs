@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Answer, NodeStatus, Unavailable};
+use quipu_client::client::Client;
+use quipu_client::protocol::{Answer, NodeStatus, Unavailable};
 use quipu_node::config::ConfigFile;
 
 use super::{runtime, write};
@@ -149,8 +149,8 @@ async fn everybody_full(network: &Processes, client: &Client) {
     network.converged(client).await;
 }
 
-async fn check(network: &Processes, client: &Client, node: usize, receipt: &quipu_node::client_protocol::Receipt) {
-    let call = quipu_node::client_protocol::Call::Lookup {
+async fn check(network: &Processes, client: &Client, node: usize, receipt: &quipu_client::protocol::Receipt) {
+    let call = quipu_client::protocol::Call::Lookup {
         id: receipt.id,
         expires_at: None,
     };

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_node::config::http::Token;
 use quipu_node::config::{CONFIG_FILE, ConfigFile};
-use quipu_node::http::settings::Token;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};

@@ -19,7 +19,7 @@ use std::path::Path;
 
 use processes::{Processes, free_address, put};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::http::settings::Settings;
+use quipu_node::config::http::Settings;
 use serde_json::Value;
 
 /// A network whose first node serves HTTP.

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use quipu_node::config::CONFIG_FILE;
-use quipu_node::http::settings::Settings;
+use quipu_node::config::http::Settings;
 use quipu_testkit::by_tier;
 
 use super::Served;

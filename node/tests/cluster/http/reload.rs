@@ -4,8 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use quipu_node::config::http::{Settings, Tls};
 use quipu_node::config::{CONFIG_FILE, ConfigFile};
-use quipu_node::http::settings::{Settings, Tls};
 use rustix::process::Signal;
 
 use super::Served;

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use quipu_client::client::{Client, ClientSettings};
+use quipu_client::protocol::{Answer, Call, Consistency};
 use quipu_consensus::input::Entropy;
 use quipu_consensus::simulator::random::Random;
 use quipu_crypto::id::{NetworkId, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
-use quipu_node::client::{Client, ClientSettings};
-use quipu_node::client_protocol::{Answer, Call, Consistency};
 use quipu_node::clock;
 use tokio::task::JoinHandle;
 
@@ -400,7 +400,7 @@ impl Worker {
         };
         let (node, begin, answer) = self.ask(call).await;
         if let Some(Answer::Entries { entries, height, .. }) = answer {
-            let entry = |entry: quipu_node::client_protocol::Entry| (entry.key, entry.value, entry.version);
+            let entry = |entry: quipu_client::protocol::Entry| (entry.key, entry.value, entry.version);
             let act = Act::Read {
                 wanted: Wanted::Prefix(prefix.into()),
                 found: entries.into_iter().map(entry).collect(),

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use quipu_client::client::Client;
+use quipu_client::protocol::{Answer, Call};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
 use quipu_ledger::membership::NodeRole;
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Answer, Call};
 use quipu_node::clock;
 
 use super::Lab;

@@ -18,15 +18,15 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quipu_node::client::{Client, ClientSettings};
-use quipu_node::client_protocol::{Answer, Call, NodeStatus};
+use loopback::Loopback;
+use quipu_client::client::{Client, ClientSettings};
+use quipu_client::protocol::{Answer, Call, NodeStatus};
 use rustix::process::Signal;
+use spaces::Spaces;
+use switch::{Ground, Switch};
 use tokio::runtime::Runtime;
 
 use crate::processes::{Processes, program};
-use loopback::Loopback;
-use spaces::Spaces;
-use switch::{Ground, Switch};
 
 /// Places of clients that can be cut off.
 pub(crate) const CLIENT_SITES: usize = 2;

@@ -7,7 +7,8 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use quipu_node::config::{CONFIG_FILE, ConfigFile};
-use quipu_node::logs::{self, LogFilter};
+use quipu_node::telemetry::logging;
+use quipu_node::telemetry::logging::LogFilter;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{exchange, get, value, wait_for, watched};
@@ -124,7 +125,7 @@ fn a_panic_is_logged_and_does_not_block() {
         LogFilter::begin_queued(&ConfigFile::new(free_address()), None).unwrap();
         tracing::info!("{}", "more than a pipe holds ".repeat(10_000));
         assert!(std::thread::spawn(|| panic!("on purpose")).join().is_err());
-        return logs::flush();
+        return logging::flush();
     }
     let child = |stderr: io::PipeWriter| {
         let mut command = Command::new(std::env::current_exe().unwrap());

@@ -11,10 +11,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use processes::{Processes, free_address, put};
-use quipu_node::client_protocol::Answer;
+use quipu_client::protocol::Answer;
+use quipu_node::api::admin::metrics::CATALOGUE;
 use quipu_node::config::ConfigFile;
-use quipu_node::http::settings::{Settings, Tls, Token};
-use quipu_node::operations::metrics::CATALOGUE;
+use quipu_node::config::http::{Settings, Tls, Token};
 use quipu_node::start;
 
 /// An answer of the operations endpoint.
@@ -189,8 +189,8 @@ fn the_log_filter_is_changed_from_this_machine_or_with_a_token_and_by_no_web_pag
     assert_eq!(put("Host: localhost\r\n", &"a".repeat(10_000)), 413);
     assert!(get(address, "/log").body.contains(r#""filter":"info""#));
     assert!(!network.logged(0).contains("DEBUG"));
-    assert_eq!(put("Host: localhost\r\n", "info,quipu_node::http=debug"), 200);
-    assert!(get(address, "/log").body.contains("quipu_node::http=debug"));
+    assert_eq!(put("Host: localhost\r\n", "info,quipu_node::api::http=debug"), 200);
+    assert!(get(address, "/log").body.contains("quipu_node::api::http=debug"));
     // What is no request is worth a line at that level.
     exchange(address, b"nonsense\r\n\r\n");
     let begun = Instant::now();

@@ -7,8 +7,8 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quipu_node::api::admin::metrics::CATALOGUE;
 use quipu_node::config::{ConfigFile, ExtraSections};
-use quipu_node::operations::metrics::CATALOGUE;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()

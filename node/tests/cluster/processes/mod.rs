@@ -11,14 +11,15 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
+use quipu_client::client::{Client, ClientSettings, Endpoint};
+use quipu_client::protocol::{Answer, Call, NodeStatus};
 use quipu_crypto::id::{NetworkId, Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::{Genesis, NodeFile, ceremony, development};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
-use quipu_node::client::{Client, ClientSettings, Endpoint};
-use quipu_node::client_protocol::{Answer, Call, NodeStatus};
-use quipu_node::init::{self, Wish};
+use quipu_node::config::node_dir;
+use quipu_node::config::node_dir::Wish;
 use quipu_node::{clock, config};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -74,7 +75,7 @@ impl Processes {
             address: address.to_string(),
             passphrase: None,
         };
-        let node = init::init(&wish).unwrap();
+        let node = node_dir::init(&wish).unwrap();
         let mut config = config::ConfigFile::new(address);
         tune(&mut config);
         std::fs::write(wish.dir.join(config::CONFIG_FILE), config.to_toml()).unwrap();
@@ -113,7 +114,7 @@ impl Processes {
                     passphrase: None,
                 };
                 place(&wish.dir);
-                let node = init::init(&wish).unwrap();
+                let node = node_dir::init(&wish).unwrap();
                 let mut config = config::ConfigFile::new(wish.listen);
                 tune(&mut config);
                 std::fs::write(wish.dir.join(config::CONFIG_FILE), config.to_toml()).unwrap();

@@ -5,14 +5,14 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use quipu_client::client::{Client, ClientSettings, Endpoint};
+use quipu_client::protocol::{Answer, Call, CloseCode, Supply, Unavailable};
 use quipu_crypto::id::Height;
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::key_file;
-use quipu_node::client::{Client, ClientSettings, Endpoint};
-use quipu_node::client_protocol::{Answer, Call, CloseCode, Supply, Unavailable};
 use quipu_node::config::KEY_FILE;
 use quipu_node::network::{CallHandler, Directory, Network, NetworkSettings};
-use quipu_node::reply::Reply;
+use quipu_node::protocol::responder::Reply;
 use tokio::sync::{mpsc, watch};
 
 use super::WAIT;

@@ -3,14 +3,14 @@
 
 use crate::asking;
 mod deceiver;
-use crate::processes;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use deceiver::{Deceiver, Lie};
 use processes::{Processes, body, copies};
+use quipu_client::client::{Client, ClientSettings, Endpoint};
+use quipu_client::protocol::{Answer, Call, NodeStatus, Unavailable};
 use quipu_crypto::id::{Height, Slot, TimeMs};
 use quipu_genesis::NodeFile;
 use quipu_ledger::block::Block;
@@ -19,12 +19,12 @@ use quipu_ledger::membership::{Node, NodeRole};
 use quipu_ledger::snapshot::SignedManifest;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::verify::{self, ImageVerdict};
-use quipu_node::client::{Client, ClientSettings, Endpoint};
-use quipu_node::client_protocol::{Answer, Call, NodeStatus, Unavailable};
 use quipu_node::clock;
 use quipu_node::config::ConfigFile;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
+
+use crate::processes;
 
 /// Transactions are forgotten after twice as long, so a chain is soon older than what a joining node must have.
 const LIFETIME_MS: u64 = 10_000;

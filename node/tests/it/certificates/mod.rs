@@ -12,10 +12,10 @@ use quipu_ledger::certificate::{self, Certificate};
 use quipu_ledger::evidence::{Overruled, Side};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::vote::SignatureEntry;
-use quipu_node::chain_block::{ChainBlock, to_wire};
-use quipu_node::inspect::Signed;
-use quipu_node::inspect_peers::Passed;
-use quipu_node::peer_protocol::PeerFrame;
+use quipu_node::event_loop::peer_inbound::Passed;
+use quipu_node::protocol::block::{ChainBlock, to_wire};
+use quipu_node::protocol::peer::PeerFrame;
+use quipu_node::validation::Signed;
 
 use crate::cluster::Cluster;
 use crate::founding::Founding;

@@ -6,6 +6,7 @@ mod look;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
+use quipu_client::protocol::{Receipt, Rejection};
 use quipu_consensus::input::{Entropy, PersistSeq, SessionId, Tick};
 use quipu_consensus::message::{Append, Message};
 use quipu_consensus::output::LogOperation;
@@ -21,22 +22,22 @@ use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
-use quipu_node::chain_block::ChainBlock;
-use quipu_node::client_protocol::{Receipt, Rejection};
-use quipu_node::contradiction::Contradiction;
-use quipu_node::damage::Damages;
-use quipu_node::divergence::Divergence;
+use quipu_node::event_loop::peer_inbound;
+use quipu_node::event_loop::peer_inbound::Passed;
 use quipu_node::evidence::Files;
-use quipu_node::inspect::{ChainNews, Inspector, Known};
-use quipu_node::inspect_peers::{self, Passed};
-use quipu_node::keys::Keys;
+use quipu_node::evidence::divergence::Divergence;
+use quipu_node::evidence::equivocation::Suspicion;
+use quipu_node::evidence::fork::Contradiction;
 use quipu_node::limits::{ENGINE_SETTINGS, REMEMBERED_BLOCKS};
-use quipu_node::log_writer;
-use quipu_node::peer_protocol::{MAX_PEER_FRAME_BYTES, PeerFrame, TransactionBytes};
+use quipu_node::membership::keyring::Keys;
+use quipu_node::protocol::block::ChainBlock;
+use quipu_node::protocol::peer::{MAX_PEER_FRAME_BYTES, PeerFrame, TransactionBytes};
 use quipu_node::replica::{Action, Event, ExecutedBlock, Moment, Origin, Replica, Ticket};
-use quipu_node::start::restore;
-use quipu_node::verified::VerifiedMemory;
-use quipu_node::witness::Suspicion;
+use quipu_node::start::load;
+use quipu_node::storage::corruption::Damages;
+use quipu_node::storage::log_writer;
+use quipu_node::validation::signature_cache::VerifiedMemory;
+use quipu_node::validation::{ChainNews, Inspector, Known};
 
 use crate::founding::{BEGIN_MS, Founding, slot_of};
 
@@ -197,13 +198,13 @@ impl Cluster {
         };
         let executor = Executor::open(&store).unwrap();
         let keys = Keys::new(self.members[node].key.clone(), None);
-        let start = restore::Start {
+        let start = load::Start {
             node: &member,
             keys: &keys,
             settings: ENGINE_SETTINGS,
             watermark: None,
         };
-        let restart = restore::read(&store, executor.executed(), &start, Tick(self.now), &mut self.entropy).unwrap();
+        let restart = load::read(&store, executor.executed(), &start, Tick(self.now), &mut self.entropy).unwrap();
         let inspector = Inspector::new(
             slot,
             Arc::new(VerifiedMemory::default()),
@@ -514,7 +515,9 @@ impl Cluster {
                 assert!(member.receipts.insert(ticket, receipt).is_none(), "answered twice");
             }
             Action::AnswerFromIndex { ticket, id } => {
-                let receipt = quipu_node::admit::find(&running.store, id).unwrap().unwrap();
+                let receipt = quipu_node::mempool::admission::find(&running.store, id)
+                    .unwrap()
+                    .unwrap();
                 member.receipts.insert(ticket, receipt);
             }
             Action::Reject { ticket, rejection } => {
@@ -566,7 +569,7 @@ impl Cluster {
     pub(crate) fn shown(&mut self, from: usize, to: usize, frame: PeerFrame) -> Passed {
         let (slot, session) = (self.slot(from), self.sessions[&(from.min(to), from.max(to))]);
         let running = self.members[to].running.as_mut().unwrap();
-        let passed = inspect_peers::pass(&mut running.inspector, &running.stored, slot, session, frame);
+        let passed = peer_inbound::pass(&mut running.inspector, &running.stored, slot, session, frame);
         self.hear_of_lies(to);
         passed
     }
@@ -625,7 +628,7 @@ impl Cluster {
             return true;
         };
         let frame = codec::decode::<PeerFrame>(&bytes, MAX_PEER_FRAME_BYTES).unwrap();
-        let passed = inspect_peers::pass(&mut running.inspector, &running.stored, from, session, frame);
+        let passed = peer_inbound::pass(&mut running.inspector, &running.stored, from, session, frame);
         self.hear_of_lies(to);
         match passed {
             Passed::On(event) => self.handle(to, event),

@@ -12,10 +12,10 @@ use quipu_ledger::evidence::{Evidence, Overruled, Side, SignedHeader};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
-use quipu_node::chain_block::{ChainBlock, to_wire};
-use quipu_node::inspect_peers::Passed;
+use quipu_node::event_loop::peer_inbound::Passed;
 use quipu_node::limits::SMALL_BLOCK_BYTES;
-use quipu_node::peer_protocol::PeerFrame;
+use quipu_node::protocol::block::{ChainBlock, to_wire};
+use quipu_node::protocol::peer::PeerFrame;
 
 use crate::certificates::{appending, bringing, certificate_by, certified, chain_to};
 use crate::cluster::Cluster;
@@ -268,7 +268,7 @@ fn a_voter_that_signs_to_have_stored_two_blocks_of_one_place_is_named() {
     let tip = cluster.chain_tip(leader);
     let said = |hash| {
         let block = BlockId { hash, ..tip.id() };
-        let mut statement = quipu_node::inspect::Signed::statement(&tip);
+        let mut statement = quipu_node::validation::Signed::statement(&tip);
         statement.hash = hash;
         PeerFrame::Signed {
             block,
@@ -286,7 +286,7 @@ fn a_voter_that_signs_to_have_stored_two_blocks_of_one_place_is_named() {
             term: Term(1_000),
             hash: Hash::from_bytes([4; 32]),
         };
-        let mut statement = quipu_node::inspect::Signed::statement(&tip);
+        let mut statement = quipu_node::validation::Signed::statement(&tip);
         (statement.view, statement.height, statement.hash) = (block.term, block.height, block.hash);
         let frame = PeerFrame::Signed {
             block,

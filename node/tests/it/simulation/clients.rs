@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use quipu_client::protocol::{Answer, Rejection};
 use quipu_consensus::input::Entropy;
 use quipu_consensus::simulator::checkers::Verdict;
 use quipu_consensus::simulator::random::Random;
@@ -13,7 +14,6 @@ use quipu_crypto::id::{BlockId, Height, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
-use quipu_node::client_protocol::{Answer, Rejection};
 
 use super::record::{Record, violation};
 use crate::founding::{BEGIN_MS, Founding, slot_of};

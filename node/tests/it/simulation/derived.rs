@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::hash::{Hash as _, Hasher};
 
+use quipu_client::protocol::Receipt;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TimeMs, TransactionId};
 use quipu_crypto::lthash::LatticeHash;
@@ -17,7 +18,6 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Version;
 use quipu_ledger::result::{Outcome, TransactionResult};
 use quipu_ledger::state::{self, Digesting, Held, StateKey, StoredValue};
-use quipu_node::client_protocol::Receipt;
 
 /// What one node has executed.
 #[derive(Clone)]

@@ -12,6 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use quipu_client::protocol::{Answer, Rejection};
 use quipu_consensus::block::Configuration;
 use quipu_consensus::engine::{Settings, Status};
 use quipu_consensus::input::{Entropy, FetchId, PersistSeq, SessionId, Tick};
@@ -27,18 +28,19 @@ use quipu_ledger::block::{Block, Header};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::{ChangeRequest, Node, NodeRole, SignedRequest};
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
-use quipu_node::admit::Rules;
-use quipu_node::chain_block::ChainBlock;
-use quipu_node::client_protocol::{Answer, Rejection};
-use quipu_node::inspect::{ChainNews, Inspector, Known};
-use quipu_node::inspect_peers::{self, Passed};
-use quipu_node::keys::Keys;
+use quipu_node::event_loop::peer_inbound;
+use quipu_node::event_loop::peer_inbound::Passed;
 use quipu_node::limits::{ADMISSION_BATCH, READ_WAIT_MS};
+use quipu_node::membership::keyring::Keys;
+use quipu_node::mempool::admission::Rules;
 use quipu_node::network::decode_frame;
-use quipu_node::peer_protocol::{PeerFrame, TransactionBytes};
+use quipu_node::protocol::block::ChainBlock;
+use quipu_node::protocol::peer::{PeerFrame, TransactionBytes};
 use quipu_node::replica::{Action, Event, ExecutedBlock, Moment, Origin, Replica, Ticket};
-use quipu_node::start::restore::{self, Stored};
-use quipu_node::verified::VerifiedMemory;
+use quipu_node::start::load;
+use quipu_node::start::load::Stored;
+use quipu_node::validation::signature_cache::VerifiedMemory;
+use quipu_node::validation::{ChainNews, Inspector, Known};
 
 #[path = "actions.rs"]
 mod actions;
@@ -216,14 +218,14 @@ impl Participant for Host {
         image.cut_unreadable_end();
         let keys = Keys::new(key_of(&setup.founding, slot), None);
         let node = setup.founding.genesis.membership().node(slot).unwrap().clone();
-        let begins = restore::Start {
+        let begins = load::Start {
             node: &node,
             keys: &keys,
             settings: setup.settings,
             watermark: image.watermark,
         };
         let derived = Derived::clone(&image.derived);
-        let restart = restore::read(image, derived.executed(), &begins, now, entropy).unwrap();
+        let restart = load::read(image, derived.executed(), &begins, now, entropy).unwrap();
         let verified = Arc::new(VerifiedMemory::default());
         let inspector = Inspector::new(slot, Arc::clone(&verified), restart.base, restart.blocks.into_iter())
             .remembering(setup.dose.remembered);

@@ -20,8 +20,8 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::rules::{self, Ancestors};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::chain_block::{ChainBlock, configuration};
-use quipu_node::start::restore::Stored;
+use quipu_node::protocol::block::{ChainBlock, configuration};
+use quipu_node::start::load::Stored;
 
 use super::derived::Derived;
 

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quipu_client::protocol::Receipt;
 use quipu_consensus::simulator::checkers::{Verdict, Violation};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, TransactionId};
@@ -16,7 +17,6 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Version;
 use quipu_ledger::quorum;
 use quipu_ledger::result::{Outcome, Reason, TransactionResult};
-use quipu_node::client_protocol::Receipt;
 
 use super::derived::Derived;
 use crate::founding::BEGIN_MS;

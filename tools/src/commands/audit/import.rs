@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use clap::Args;
 use quipu_ledger::backup::MANIFEST_FILE;
 use quipu_ledger::export;
-use quipu_node::staging::Staging;
+use quipu_node::config::staging::Staging;
 use serde_json::json;
 
 use crate::commands::audit::verify::{Against, open_export, report_json, report_text, verdict};

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quipu_client::protocol::{Answer, Call, Entry};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_ledger::display::in_line;
 use quipu_ledger::limits::MAX_PROOF_BYTES;
 use quipu_ledger::proof::{ProvenState, Question, StateProof};
-use quipu_node::client_protocol::{Answer, Call, Entry};
 use serde_json::{Value, json};
 
 use crate::cli::Global;

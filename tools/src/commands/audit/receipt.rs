@@ -10,7 +10,7 @@ use quipu_ledger::display::in_line;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::receipt::Proven;
 use quipu_ledger::result::{Outcome, Reason};
-use quipu_node::http::operations_json;
+use quipu_node::api::http::operations_json;
 use serde_json::{Value, json};
 
 use crate::cli::Global;

@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_client::client::{Client, ReadOptions};
+use quipu_client::protocol::Entry;
 use quipu_ledger::operation::{Condition, Operation, Version};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::client::{Client, ReadOptions};
-use quipu_node::client_protocol::Entry;
 use rand::SeedableRng;
 use tokio::task::JoinSet;
 

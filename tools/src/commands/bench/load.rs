@@ -10,11 +10,12 @@ use std::task::Poll;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use quipu_client::client::Client;
+use quipu_client::protocol::{Answer, Call, Consistency, Entry, Receipt, Rejection};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Answer, Call, Consistency, Entry, Receipt, Rejection};
-use quipu_node::{clock, usage};
+use quipu_node::clock;
+use quipu_node::telemetry::process;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 
@@ -92,7 +93,7 @@ impl Load {
             client.call(Call::Status, READ_TIMEOUT).await?;
             client.call(Call::Status, READ_TIMEOUT).await?;
         }
-        let (began, stolen_before) = (clock::wall().get(), usage::stolen());
+        let (began, stolen_before) = (clock::wall().get(), process::stolen());
         let shared = Arc::new(Shared {
             load: self,
             steps: AtomicUsize::new(0),
@@ -116,7 +117,7 @@ impl Load {
             supply: shared.load.supply,
             began,
             elapsed,
-            stolen: usage::stolen().saturating_sub(stolen_before),
+            stolen: process::stolen().saturating_sub(stolen_before),
         })
     }
 }

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
+use quipu_client::client::Client;
+use quipu_client::protocol::{Answer, Call, Measures};
 use quipu_crypto::id::Slot;
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Answer, Call, Measures};
-use quipu_node::stages::{StageRead, TimesRead};
-use quipu_node::usage::{ThreadUsage, Usage};
+use quipu_node::telemetry::latency::{StageRead, TimesRead};
+use quipu_node::telemetry::process::{ThreadUsage, Usage};
 use serde_json::{Value, json};
 
 use super::float;
@@ -196,13 +196,13 @@ pub(super) fn leader(processes: &[Value]) -> Option<&Value> {
 
 #[cfg(test)]
 mod tests {
-    use quipu_node::stages::Stages;
+    use quipu_node::telemetry::latency::Stages;
 
     use super::*;
 
     fn reading(stages: &Stages, usage: Usage, slot: u32) -> (String, Measures) {
         let measures = Measures {
-            version: quipu_node::client_protocol::MEASURES_VERSION,
+            version: quipu_client::protocol::MEASURES_VERSION,
             slot: Slot(slot),
             now: quipu_crypto::id::TimeMs::ZERO,
             usage,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use quipu_node::client_protocol::Rejection;
+use quipu_client::protocol::Rejection;
 use serde_json::{Value, json};
 
 use crate::error::Failure;

@@ -4,11 +4,11 @@ mod fetch;
 mod origin;
 
 use clap::{Args, Subcommand};
+use quipu_client::protocol::{Answer, Call, Receipt};
 use quipu_crypto::id::Height;
 use quipu_ledger::block::{self, Kind};
 use quipu_ledger::operation::Version;
 use quipu_ledger::result::Outcome;
-use quipu_node::client_protocol::{Answer, Call, Receipt};
 use serde_json::{Value, json};
 
 pub(crate) use self::fetch::Origins;

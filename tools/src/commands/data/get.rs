@@ -3,12 +3,13 @@
 mod namespace;
 
 use clap::{Args, ValueEnum};
+use quipu_client::protocol;
+use quipu_client::protocol::{Answer, Call, Entry};
 use quipu_crypto::id::Height;
 use quipu_ledger::display;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::proof::Question;
 use quipu_ledger::state::StateKey;
-use quipu_node::client_protocol::{self, Answer, Call, Entry};
 use serde_json::{Value, json};
 
 use crate::cli::{Global, Identity};
@@ -28,7 +29,7 @@ pub(crate) enum Consistency {
     Local,
 }
 
-impl From<Consistency> for client_protocol::Consistency {
+impl From<Consistency> for protocol::Consistency {
     fn from(consistency: Consistency) -> Self {
         match consistency {
             Consistency::Linearizable => Self::Linearizable,

@@ -1,10 +1,10 @@
 //! The `history` command: all versions of a key, oldest first, with the time, sender and operations of each.
 
 use clap::Args;
+use quipu_client::protocol::VersionEntry;
 use quipu_crypto::id::Height;
 use quipu_ledger::display::in_line;
 use quipu_ledger::operation::Version;
-use quipu_node::client_protocol::VersionEntry;
 use serde_json::{Value, json};
 
 use crate::cli::Global;

@@ -1,12 +1,12 @@
 //! `scan`: lists a range of keys at one height, in either direction, optionally with a proof.
 
 use clap::Args;
+use quipu_client::client::{ClientError, ReadError, ReadOptions};
+use quipu_client::protocol::Entry;
 use quipu_crypto::id::Height;
 use quipu_ledger::display::in_line;
 use quipu_ledger::proof::Question;
 use quipu_ledger::range::KeyRange;
-use quipu_node::client::{ClientError, ReadError, ReadOptions};
-use quipu_node::client_protocol::Entry;
 use serde_bytes::ByteBuf;
 use serde_json::json;
 

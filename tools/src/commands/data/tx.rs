@@ -19,9 +19,9 @@ mod target;
 mod wait;
 
 use clap::Subcommand;
+use quipu_client::protocol::Receipt;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::result::{Outcome, Reason};
-use quipu_node::client_protocol::Receipt;
 use serde_json::{Value, json};
 
 use crate::cli::Global;

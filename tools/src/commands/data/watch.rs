@@ -5,8 +5,8 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quipu_client::protocol::Call;
 use quipu_crypto::id::Height;
-use quipu_node::client_protocol::Call;
 
 use crate::cli::{Global, Identity};
 use crate::commands::data::block;

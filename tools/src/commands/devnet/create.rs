@@ -10,7 +10,7 @@ use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_genesis::{NodeFile, development};
 use quipu_node::clock;
-use quipu_node::staging::Staging;
+use quipu_node::config::staging::Staging;
 
 use super::ports::Port;
 use super::process;

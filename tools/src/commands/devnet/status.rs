@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use comfy_table::Table;
+use quipu_client::client::Client;
+use quipu_client::protocol::{Accused, Answer, Arriving, Call, ClockStatus, DiskStatus, NodeStatus};
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::membership::Node;
 use quipu_ledger::recovery::Recovered;
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Accused, Answer, Arriving, Call, ClockStatus, DiskStatus, NodeStatus};
 use quipu_node::config::ConfigFile;
 use serde_json::{Value, json};
 
@@ -361,7 +361,7 @@ fn disk(disk: &DiskStatus) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use quipu_node::client_protocol::ArrivalStep;
+    use quipu_client::protocol::ArrivalStep;
 
     use super::*;
 

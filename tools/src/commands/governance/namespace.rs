@@ -1,11 +1,11 @@
 //! `quipu namespace`: list, add and remove namespaces, and set who may write to them.
 
 use clap::{Args, Subcommand};
+use quipu_client::client::ReadOptions;
 use quipu_genesis::limits::MAX_GRANTS;
 use quipu_genesis::text::read_grant;
 use quipu_ledger::membership::{Grant, Membership, NamespaceRights};
 use quipu_ledger::operation::Namespace as Name;
-use quipu_node::client::ReadOptions;
 use serde_json::json;
 
 use crate::cli::{Global, Identity};

@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use comfy_table::Table;
+use quipu_client::protocol::{Answer, Call};
 use quipu_genesis::NodeFile;
 use quipu_ledger::membership::{Membership, Node as Listed, NodeRole};
-use quipu_node::client_protocol::{Answer, Call};
 use serde_json::{Value, json};
 
 use crate::cli::{Global, Identity};

@@ -16,6 +16,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_client::change_request::{Asked, RequestFile};
+use quipu_client::client::Client;
+use quipu_client::protocol::{Answer, Call, ChangeRefusal};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::key::SecretKey;
@@ -23,9 +26,6 @@ use quipu_crypto::random;
 use quipu_ledger::block::{Block, Items};
 use quipu_ledger::codec;
 use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, SignedRequest};
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Answer, Call, ChangeRefusal};
-use quipu_node::request_file::{Asked, RequestFile};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

@@ -6,9 +6,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use quipu_client::change_request::RequestFile;
 use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::recovery::SignedRecovery;
-use quipu_node::request_file::RequestFile;
 use serde_json::json;
 
 use crate::cli::{Global, Identity};

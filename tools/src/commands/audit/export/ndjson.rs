@@ -9,7 +9,7 @@ use quipu_ledger::membership::MembershipRecord;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::vote::SignatureEntry;
-use quipu_node::http::operations_json;
+use quipu_node::api::http::operations_json;
 use serde_json::{Value, json};
 
 use crate::commands::data::block::Executed;

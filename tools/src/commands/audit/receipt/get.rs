@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_client::protocol::{Answer, Call};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::receipt::{Proven, Receipt};
-use quipu_node::client_protocol::{Answer, Call};
 use serde_json::json;
 
 use super::{proven_json, proven_text};

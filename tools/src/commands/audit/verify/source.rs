@@ -7,12 +7,12 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quipu_client::client::Endpoint;
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::Genesis;
 use quipu_ledger::block::Block;
 use quipu_ledger::export;
 use quipu_ledger::verify::{Chain, Finding, Level, Source};
-use quipu_node::client::Endpoint;
 use quipu_node::config::Contact;
 
 use super::open_export;

@@ -6,11 +6,11 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use quipu_client::client::Client;
+use quipu_client::protocol::{Answer, Call, Receipt, Unavailable, VersionEntry};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::Version;
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Answer, Call, Receipt, Unavailable, VersionEntry};
 
 use super::{Executed, Origin};
 use crate::error::{Exit, Failure};

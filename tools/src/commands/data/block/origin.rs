@@ -1,5 +1,6 @@
 //! Who sent an executed transaction, when, and what it does: as JSON and as text.
 
+use quipu_client::protocol::Receipt;
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::block::Block;
 use quipu_ledger::display::in_line;
@@ -7,8 +8,7 @@ use quipu_ledger::membership::{Member, Membership};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::client_protocol::Receipt;
-use quipu_node::http::{operations_json, outlines_json};
+use quipu_node::api::http::{operations_json, outlines_json};
 use serde_json::{Value, json};
 
 use crate::commands::data::tx::{describe, receipt_json};

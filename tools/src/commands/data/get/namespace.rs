@@ -1,7 +1,7 @@
 //! Explains a read that found nothing because its namespace does not exist.
 
+use quipu_client::client::ReadOptions;
 use quipu_crypto::id::Height;
-use quipu_node::client::ReadOptions;
 
 use super::Reading;
 use crate::error::{Exit, Failure};

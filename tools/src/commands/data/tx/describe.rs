@@ -2,10 +2,10 @@
 //!
 //! Keys and values are chosen by users, so they are escaped and long ones are shortened.
 
+use quipu_client::protocol::Rejection;
 use quipu_ledger::display::in_line;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::result::{Outcome, Reason};
-use quipu_node::client_protocol::Rejection;
 
 use crate::error::rejection_text;
 

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use quipu_client::file_hash;
 use quipu_ledger::display::in_line;
-use quipu_node::client::file_hash;
 
 use crate::error::Failure;
 

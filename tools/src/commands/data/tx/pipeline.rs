@@ -6,12 +6,12 @@
 
 use std::time::{Duration, Instant};
 
+use quipu_client::client::Client;
+use quipu_client::protocol::{Receipt, Rejection};
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Receipt, Rejection};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quipu_client::protocol::Rejection;
 use quipu_crypto::id::{TimeMs, TransactionId};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::client_protocol::Rejection;
 use quipu_node::clock;
 use serde_json::json;
 

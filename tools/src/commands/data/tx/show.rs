@@ -6,9 +6,9 @@
 use std::path::Path;
 
 use clap::Args;
+use quipu_client::protocol::{Answer, Call, Receipt};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{TimeMs, TransactionId};
-use quipu_node::client_protocol::{Answer, Call, Receipt};
 use serde_json::json;
 
 use super::receipt_text;

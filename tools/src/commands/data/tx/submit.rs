@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_client::protocol::{Answer, Call, Consistency};
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::Namespace;
-use quipu_node::client_protocol::{Answer, Call, Consistency};
 
 use super::pipeline::{Content, Delivery, Parcel};
 use super::signed_file::Reader;

@@ -5,8 +5,8 @@
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use quipu_client::protocol::{Answer, Call};
 use quipu_crypto::id::Height;
-use quipu_node::client_protocol::{Answer, Call};
 use serde_json::{Value, json};
 
 use super::submit::executed_before;

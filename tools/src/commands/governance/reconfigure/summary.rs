@@ -2,11 +2,11 @@
 //!
 //! Invariant: the words are made from what is signed and from the membership that it names, never from the file's own.
 
+use quipu_client::change_request::{Asked, RequestFile};
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::signature;
 use quipu_ledger::membership::{Membership, SignedRequest};
 use quipu_ledger::recovery::SignedRecovery;
-use quipu_node::request_file::{Asked, RequestFile};
 use serde_json::{Value, json};
 
 use super::warnings::warnings;

@@ -3,14 +3,14 @@
 //! They cover the ledger's rules, with advice for the common mistakes, and refuse changes that the ledger would accept
 //! but that would prevent later changes for good: disabling certificates, skipping slots, and outgrowing a request.
 
+use quipu_client::protocol::MAX_REQUEST_BYTES;
 use quipu_crypto::key::PublicKey;
 use quipu_genesis::text::write_lifetime;
 use quipu_ledger::codec;
 use quipu_ledger::limits::{MAX_LIFETIME_RANGE_MS, MAX_MEMBERS};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::rules::{self, MembershipFault};
-use quipu_node::address;
-use quipu_node::client_protocol::MAX_REQUEST_BYTES;
+use quipu_node::membership::addresses;
 
 use super::printable;
 use crate::error::Failure;
@@ -52,7 +52,7 @@ pub(super) fn validate(before: &Membership, after: &Membership) -> Result<(), Fa
         ));
     }
     rules::check_membership(after).map_err(|fault| explain(&fault, after))?;
-    address::check_distinct(before, after).map_err(|shared| invalid(&shared.to_string()))?;
+    addresses::check_distinct(before, after).map_err(|shared| invalid(&shared.to_string()))?;
     check_size(before, after)
 }
 

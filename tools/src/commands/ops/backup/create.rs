@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_client::client::Client;
+use quipu_client::protocol::{Answer, Call};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::random;
 use quipu_ledger::membership::Membership;
 use quipu_node::backup::BackupState;
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Answer, Call};
 use serde_json::json;
 
 use crate::cli::{Global, Identity, path_parser};

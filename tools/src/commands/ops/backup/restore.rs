@@ -7,7 +7,7 @@ use clap::Args;
 use quipu_ledger::backup::{BackupError, Manifest};
 use quipu_node::backup::{RestoreError, Restored, restore};
 use quipu_node::config::PUBLIC_FILE;
-use quipu_node::init::{Wish, listen_on};
+use quipu_node::config::node_dir::{Wish, listen_on};
 use serde_json::json;
 
 use crate::error::{Exit, Failure};

@@ -3,14 +3,14 @@
 
 use std::time::{Duration, Instant};
 
+use quipu_client::client::{Client, ClientError, ClientSettings, KnownNetwork};
+use quipu_client::protocol::{Answer, Call, Measures, NodeStatus};
 use quipu_crypto::id::{Incarnation, TimeMs};
 use quipu_crypto::key_file;
 use quipu_ledger::membership::{Membership, Node};
-use quipu_node::client::{Client, ClientError, ClientSettings, KnownNetwork};
-use quipu_node::client_protocol::{Answer, Call, Measures, NodeStatus};
+use quipu_node::api::admin::health::CHAIN_AHEAD_WARNING_MS;
 use quipu_node::clock;
 use quipu_node::config::KEY_FILE;
-use quipu_node::operations::health::CHAIN_AHEAD_WARNING_MS;
 use quipu_node::start::Prepared;
 
 use super::Finding;

@@ -5,11 +5,11 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use quipu_client::client::Client;
+use quipu_client::protocol::{Answer, Call, Measures, NodeStatus};
 use quipu_crypto::id::{Slot, Term};
 use quipu_ledger::membership::Membership;
-use quipu_node::client::Client;
-use quipu_node::client_protocol::{Answer, Call, Measures, NodeStatus};
-use quipu_node::stages::{StageRead, TimesRead};
+use quipu_node::telemetry::latency::{StageRead, TimesRead};
 use serde_json::{Value, json};
 
 use crate::commands::governance::reconfigure::InForce;

@@ -1,6 +1,6 @@
 //! Keeps how `top` looks: the same drawing on a terminal and, without colours, as text.
 
-use quipu_node::client_protocol::NodeStatus;
+use quipu_client::protocol::NodeStatus;
 use ratatui::buffer::{Buffer, Cell};
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};

@@ -1,0 +1,101 @@
+//! Connects a client to one node: resolves its names, tries their addresses and completes the handshake.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use quinn::{ClientConfig, ConnectionError};
+use quipu_crypto::key::PublicKey;
+use tokio::time::timeout;
+
+use super::ClientSettings;
+use super::connection::Link;
+use super::remote_node::Failure;
+use crate::protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CloseCode};
+use crate::transport::connect::{Sockets, first_to_connect};
+use crate::transport::quic;
+use crate::transport::quic::Times;
+use crate::transport::resolve::resolve;
+use crate::transport::tls::{Identity, SERVER_NAME};
+
+/// What a client needs to connect to any node: its key, its sockets and its timeouts.
+#[derive(Debug)]
+pub(crate) struct Dialler {
+    pub(crate) settings: ClientSettings,
+    identity: Identity,
+    sockets: Sockets,
+}
+
+impl Dialler {
+    pub(crate) fn new(settings: ClientSettings, identity: Identity) -> Self {
+        Self {
+            settings,
+            identity,
+            sockets: Sockets::default(),
+        }
+    }
+
+    /// Connects to the node with `key` at any address of `names`. Resolving, the handshake and the node's consent
+    /// each have the connect timeout to themselves. A look-up that takes longer goes on, and a later attempt uses it.
+    pub(crate) async fn connect(&self, names: &[String], key: PublicKey) -> Result<Link, Failure> {
+        let limit = self.settings.connect_timeout;
+        let too_slow = || Failure::Unreachable(format!("no connection within {limit:?}"));
+        let addresses = resolve(names, limit).await.map_err(unreachable)?;
+        let handshake = |address| async move {
+            let made = timeout(limit, self.handshake(address, key)).await;
+            made.unwrap_or_else(|_| Err(too_slow()))
+        };
+        let connection = first_to_connect(addresses, handshake).await.map_err(|failures| {
+            // What a node has said explains more than an address that is silent.
+            let is_silent = |failure: &Failure| matches!(failure, Failure::Unreachable(_));
+            failures.into_iter().min_by_key(is_silent).unwrap_or_else(too_slow)
+        })?;
+        // A node that refuses this key lets the handshake pass and closes the connection then.
+        let consent = timeout(limit.max(connection.rtt().saturating_mul(4)), connection.open_bi()).await;
+        let (sending, receiving) = consent.map_err(|_| too_slow())?.map_err(|error| failure(&error))?;
+        Ok(Link::new(connection, sending, receiving, self.settings.silence_timeout))
+    }
+
+    async fn handshake(&self, address: SocketAddr, key: PublicKey) -> Result<quinn::Connection, Failure> {
+        let tls = self.identity.client_offering(key, &[CLIENT_ALPN_2, CLIENT_ALPN]);
+        let (crypto, other_key) = tls.map_err(unreachable)?;
+        let mut config = ClientConfig::new(Arc::new(crypto));
+        config.transport_config(Arc::new(quic::calling(Times {
+            idle: self.settings.idle_timeout,
+            keep_alive: Some(self.settings.keep_alive),
+        })));
+        let socket = self.sockets.towards(address);
+        let socket = socket.map_err(|error| unreachable(format!("no socket for {address}: {error}")))?;
+        let connecting = socket.connect_with(config, address, SERVER_NAME).map_err(unreachable)?;
+        connecting.await.map_err(|error| match other_key.get() {
+            Some(key) => Failure::OtherKey(address, *key),
+            None => failure(&error),
+        })
+    }
+
+    /// Closes the sockets, and waits briefly until the nodes have been told.
+    pub(crate) async fn close(&self) {
+        for socket in self.sockets.take() {
+            socket.close(quinn::VarInt::from_u32(0), b"");
+            let _ = timeout(self.settings.connect_timeout, socket.wait_idle()).await;
+        }
+    }
+}
+
+fn unreachable(reason: impl std::fmt::Display) -> Failure {
+    Failure::Unreachable(reason.to_string())
+}
+
+/// What the end of a connection means.
+pub(super) fn failure(error: &ConnectionError) -> Failure {
+    match (CloseCode::from_error(error), error) {
+        (Some(CloseCode::Protocol), _) => Failure::Protocol("it says that this client does not".to_owned()),
+        (Some(code), _) => Failure::Closed(code),
+        // Only the watcher of a link closes it while calls wait.
+        (None, ConnectionError::TimedOut | ConnectionError::LocallyClosed) => {
+            Failure::Unreachable("it has gone silent".to_owned())
+        }
+        (None, ConnectionError::Reset) => Failure::Unreachable("it was restarted".to_owned()),
+        (None, ConnectionError::VersionMismatch) => Failure::Protocol("it speaks another version of QUIC".to_owned()),
+        (None, other) => Failure::Unreachable(other.to_string()),
+    }
+}

@@ -1,0 +1,289 @@
+//! Sends a call to one node after another until it is answered, and remembers which node to ask first.
+
+use std::future::{Future, poll_fn};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, PoisonError, Weak};
+use std::task::Poll;
+use std::time::Duration;
+
+use quipu_crypto::id::Slot;
+use quipu_crypto::key::PublicKey;
+use quipu_node::network::dial::jittered;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::ClientError;
+use super::dial::Dialler;
+use super::remote_node::{Encoded, Failure, Node};
+use super::retry::{Attempts, Next};
+use crate::protocol::{Answer, AnyCall, Call};
+use crate::transport::resolve::pending_error;
+
+/// Pause after every node has been asked in vain; it doubles.
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
+/// Candidates that are dialled where no connection is there yet.
+const CANDIDATES: usize = 3;
+/// How much later each of them is dialled than the one before it.
+const STAGGER: Duration = Duration::from_millis(75);
+/// Longest pause.
+const LAST_PAUSE: Duration = Duration::from_millis(400);
+/// So long after calls had to go elsewhere, the client asks who leads.
+const COME_BACK: Duration = Duration::from_secs(1);
+/// How long that question may take where everybody is busy.
+const ASK_WHO_LEADS: Duration = Duration::from_secs(5);
+/// A deadline that the clock cannot hold is this far.
+const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// The nodes of one membership, and the connections to them.
+#[derive(Debug)]
+pub(super) struct Router {
+    /// Never empty.
+    pub(super) nodes: Vec<Node>,
+    pub(super) dialler: Arc<Dialler>,
+    /// The client's own key.
+    pub(super) key: PublicKey,
+    /// Index of the node to ask first: the leader if one was named, else the last that was not left.
+    pub(super) preferred: AtomicUsize,
+    /// Whether calls had to go to another node than the preferred one, and nobody looks for the leader yet.
+    pub(super) strayed: AtomicBool,
+}
+
+/// Why a call has no answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unanswered {
+    /// The deadline has passed, or no node will ever answer.
+    GaveUp,
+    /// A node has shown another key, and the caller wanted to hear of that.
+    KeysChanged,
+}
+
+impl Router {
+    pub(super) fn new(nodes: Vec<Node>, dialler: Arc<Dialler>, key: PublicKey) -> Result<Self, ClientError> {
+        if nodes.is_empty() {
+            return Err(ClientError::Setup("no node is named to connect to".to_owned()));
+        }
+        Ok(Self {
+            nodes,
+            dialler,
+            key,
+            preferred: AtomicUsize::new(0),
+            strayed: AtomicBool::new(false),
+        })
+    }
+
+    /// Calls the first node, and returns whatever it answers.
+    pub(super) async fn call_first(&self, call: &AnyCall, deadline: Duration) -> Result<Answer, ClientError> {
+        let node = self.nodes.first();
+        let node = node.ok_or_else(|| ClientError::Setup("no node is named to connect to".to_owned()))?;
+        let mut attempts = Attempts::new(std::iter::once(&node.endpoint), None);
+        let answer = self.at_one(node, call, &mut attempts, after(deadline), None).await;
+        answer.or_else(|_| attempts.give_up(self.key))
+    }
+
+    /// Whether a call should stop to follow a change of keys: a node has shown another one, and `from` has come.
+    fn should_follow(&self, from: Option<Instant>) -> bool {
+        let has = |node: &Node| node.other_key.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+        from.is_some_and(|from| from <= Instant::now()) && self.nodes.iter().any(has)
+    }
+
+    /// The addresses at which nodes have shown another key, with that key.
+    pub(super) fn take_other_keys(&self) -> Vec<(SocketAddr, PublicKey)> {
+        let take = |node: &Node| node.other_key.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.nodes.iter().filter_map(take).collect()
+    }
+
+    /// Asks one node after another, the preferred one first. From `follow_from` on, it stops if keys have changed.
+    ///
+    /// Only who leaves a node moves the mark: many calls are under way at a time, and an answer that comes late says
+    /// nothing of whom to ask now.
+    pub(super) async fn in_turn(
+        &self,
+        call: &AnyCall,
+        attempts: &mut Attempts<'_>,
+        until: Instant,
+        follow_from: Option<Instant>,
+    ) -> Result<Answer, Unanswered> {
+        let mut call = Encoded::new(call, attempts.takes_busy());
+        let mut was_quiet = false;
+        let mut pause = FIRST_PAUSE;
+        let mut index = self.preferred.load(Ordering::Relaxed);
+        if !self.nodes.get(index).is_none_or(Node::is_connected) {
+            let nearest = Box::pin(self.first(index, until)).await;
+            if nearest != index {
+                self.leave(index, nearest);
+            }
+            index = nearest;
+            if self.should_follow(follow_from) {
+                return Err(Unanswered::KeysChanged);
+            }
+        }
+        let mut asked = 0_usize;
+        loop {
+            let node = self.nodes.get(index).or_else(|| self.nodes.first());
+            let node = node.ok_or(Unanswered::GaveUp)?;
+            let (sent, result) = self.ask(node, &call, until).await;
+            let Some(result) = result else {
+                attempts.cut(index, sent, pending_error(&node.endpoint.address));
+                return Err(Unanswered::GaveUp);
+            };
+            was_quiet |= matches!(result, Err(Failure::Quiet(_)));
+            match attempts.ended(index, sent, result) {
+                Next::Answer(answer) => return Ok(answer),
+                Next::Other if self.should_follow(follow_from) => return Err(Unanswered::KeysChanged),
+                Next::Same(wait) => rest(Duration::from_millis(wait).max(FIRST_PAUSE), until).await?,
+                Next::Other => {
+                    let other = index
+                        .saturating_add(1)
+                        .checked_rem(self.nodes.len())
+                        .unwrap_or_default();
+                    self.leave(index, other);
+                    index = other;
+                    asked = asked.saturating_add(1);
+                    if asked.is_multiple_of(self.nodes.len()) {
+                        if attempts.is_hopeless() {
+                            return Err(Unanswered::GaveUp);
+                        }
+                        if std::mem::take(&mut was_quiet) {
+                            call.wait_longer();
+                        }
+                        rest(pause, until).await?;
+                        pause = pause.saturating_mul(2).min(LAST_PAUSE);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Whom to ask first where `preferred` is not connected: the first of a few that lets us connect.
+    ///
+    /// A node that is away then costs a moment, not the whole wait for a connection.
+    async fn first(&self, preferred: usize, until: Instant) -> usize {
+        let candidates = (preferred..self.nodes.len()).chain(0..preferred).take(CANDIDATES);
+        let mut delay = Duration::ZERO;
+        let mut dials: Vec<_> = candidates
+            .map(|index| {
+                let (node, wait) = (self.nodes.get(index), delay);
+                delay = delay.saturating_add(STAGGER);
+                Box::pin(async move {
+                    sleep(wait).await;
+                    let made = node?.connect(&self.dialler).await;
+                    made.then_some(index)
+                })
+            })
+            .collect();
+        let fastest = poll_fn(|context| {
+            let mut found = None;
+            dials.retain_mut(|dial| match dial.as_mut().poll(context) {
+                Poll::Pending => true,
+                Poll::Ready(made) => {
+                    found = found.or(made);
+                    false
+                }
+            });
+            match found {
+                None if !dials.is_empty() => Poll::Pending,
+                found => Poll::Ready(found),
+            }
+        });
+        timeout_at(until, fastest).await.ok().flatten().unwrap_or(preferred)
+    }
+
+    /// Asks one node until it answers.
+    pub(super) async fn at_one(
+        &self,
+        node: &Node,
+        call: &AnyCall,
+        attempts: &mut Attempts<'_>,
+        until: Instant,
+        follow_from: Option<Instant>,
+    ) -> Result<Answer, Unanswered> {
+        let mut call = Encoded::new(call, false);
+        let mut pause = FIRST_PAUSE;
+        loop {
+            let (sent, result) = self.ask(node, &call, until).await;
+            let failure = match result {
+                Some(Ok(answer)) => return Ok(answer),
+                Some(Err(failure)) => failure,
+                None => {
+                    attempts.cut(0, sent, pending_error(&node.endpoint.address));
+                    return Err(Unanswered::GaveUp);
+                }
+            };
+            match failure {
+                Failure::OtherKey(..) if self.should_follow(follow_from) => return Err(Unanswered::KeysChanged),
+                Failure::Quiet(_) => call.wait_longer(),
+                _ => {}
+            }
+            attempts.ended(0, sent, Err(failure));
+            if attempts.is_hopeless() {
+                return Err(Unanswered::GaveUp);
+            }
+            rest(pause, until).await?;
+            pause = pause.saturating_mul(2).min(LAST_PAUSE);
+        }
+    }
+
+    /// One attempt, if the deadline leaves time for it, and whether the call was sent in it.
+    async fn ask(&self, node: &Node, call: &Encoded, until: Instant) -> (bool, Option<Result<Answer, Failure>>) {
+        let sent = AtomicBool::new(false);
+        let result = timeout_at(until, node.call(&self.dialler, call, &sent)).await.ok();
+        (sent.load(Ordering::Relaxed), result)
+    }
+
+    /// Calls go to another node from now on. Where many leave one at the same time, only the first moves the mark.
+    fn leave(&self, index: usize, other: usize) {
+        let moved = self
+            .preferred
+            .compare_exchange(index, other, Ordering::Relaxed, Ordering::Relaxed);
+        if moved.is_ok() {
+            self.strayed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) fn position(&self, slot: Slot) -> Option<usize> {
+        self.nodes.iter().position(|node| node.endpoint.slot == slot)
+    }
+
+    /// Asks who leads and connects there; the calls that go elsewhere meanwhile do not wait for that. None where that
+    /// must be tried again.
+    async fn return_to_leader(&self) -> Option<()> {
+        let mut attempts = Attempts::new(self.nodes.iter().map(|node| &node.endpoint), None);
+        let answer = self
+            .in_turn(&AnyCall::Base(Call::Status), &mut attempts, after(ASK_WHO_LEADS), None)
+            .await
+            .ok()?;
+        let Answer::Status(status) = answer else { return None };
+        // It may be none of those that this client was given.
+        if let Some(leader) = self.position(status.leader?) {
+            let connected = self.nodes.get(leader)?.connect(&self.dialler).await;
+            connected.then(|| self.preferred.store(leader, Ordering::Relaxed))?;
+        }
+        Some(())
+    }
+}
+
+/// Finds the leader again after a while. Any node answers, but one that does not lead checks each transaction only to
+/// pass it on: did the clients of a busy or a far leader stay elsewhere, everybody would work twice.
+pub(super) async fn come_back(router: Weak<Router>) {
+    sleep(COME_BACK).await;
+    if let Some(router) = router.upgrade()
+        && router.return_to_leader().await.is_none()
+    {
+        router.strayed.store(true, Ordering::Relaxed);
+    }
+}
+
+/// That point in time.
+pub(super) fn after(deadline: Duration) -> Instant {
+    let now = Instant::now();
+    now.checked_add(deadline)
+        .or_else(|| now.checked_add(FOREVER))
+        .unwrap_or(now)
+}
+
+/// Waits about that long, unless the deadline comes first.
+async fn rest(pause: Duration, until: Instant) -> Result<(), Unanswered> {
+    timeout_at(until, sleep(jittered(pause)))
+        .await
+        .map_err(|_| Unanswered::GaveUp)
+}

@@ -1,0 +1,69 @@
+//! Outgoing connections of nodes and clients: a socket for each IP version, and a race between a name's addresses.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::timeout;
+
+use super::quic;
+
+/// How long an address has to itself before the next one is tried as well (RFC 8305, section 5).
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(100);
+
+/// Sockets for outgoing connections only, bound when first needed.
+#[derive(Debug, Default)]
+pub(crate) struct Sockets {
+    ipv4: Mutex<Option<quinn::Endpoint>>,
+    ipv6: Mutex<Option<quinn::Endpoint>>,
+}
+
+impl Sockets {
+    /// The socket that can reach `address`.
+    pub(crate) fn towards(&self, address: SocketAddr) -> io::Result<quinn::Endpoint> {
+        let (slot, any) = match address {
+            SocketAddr::V4(_) => (&self.ipv4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))),
+            SocketAddr::V6(_) => (&self.ipv6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))),
+        };
+        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(socket) = &*slot {
+            return Ok(socket.clone());
+        }
+        let runtime = quinn::default_runtime().ok_or_else(|| io::Error::other("no tokio runtime"))?;
+        let socket = quinn::Endpoint::new(quic::client_endpoint(), None, quic::socket(any)?, runtime)?;
+        Ok(slot.insert(socket).clone())
+    }
+
+    /// Takes out the sockets that were bound, so that the caller can close them.
+    pub(crate) fn take(&self) -> Vec<quinn::Endpoint> {
+        let take = |slot: &Mutex<Option<quinn::Endpoint>>| slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+        [&self.ipv4, &self.ipv6].into_iter().filter_map(take).collect()
+    }
+}
+
+/// Connects to the first of `addresses` that works. Each is tried when the one before has failed or is slow, and the
+/// slow ones go on meanwhile. `connect` must end by itself.
+///
+/// # Errors
+/// The error of each address, in the order in which they failed.
+pub(crate) async fn first_to_connect<T, E, F>(
+    addresses: Vec<SocketAddr>,
+    connect: impl Fn(SocketAddr) -> F,
+) -> Result<T, Vec<E>>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let (mut untried, mut running, mut errors) = (addresses.into_iter(), FuturesUnordered::new(), Vec::new());
+    loop {
+        running.extend(untried.next().map(&connect));
+        match timeout(NEXT_ADDRESS_DELAY, running.next()).await {
+            Ok(Some(Ok(connected))) => return Ok(connected),
+            Ok(Some(Err(error))) => errors.push(error),
+            Ok(None) => return Err(errors),
+            Err(_slow) => {}
+        }
+    }
+}

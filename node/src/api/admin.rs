@@ -1,0 +1,214 @@
+//! Keeps what operators ask a node over HTTP: `[operations]` in `node.toml`.
+//!
+//! | route | answer |
+//! | --- | --- |
+//! | `GET /livez`, `/readyz` | 200; or 503 with the part that fails: start it again, or send clients elsewhere |
+//! | `GET /version` | what runs here |
+//! | `GET /metrics` | [`metrics::CATALOGUE`] as OpenMetrics |
+//! | `GET`, `PUT /log` | the log filter; who may change it, says `Guard::may_change` |
+//!
+//! Invariant: nothing here is on the way of a transaction. Connections, tokens and problems are those of [`http`].
+
+pub mod health;
+pub mod metrics;
+pub mod systemd;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{StatusCode, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use quipu_ledger::store::db::schema::FORMAT_VERSION;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use self::health::{Failing, Health};
+use crate::api::http;
+use crate::api::http::auth::Guard;
+use crate::api::http::credentials::Credentials;
+use crate::api::http::problem::{INTERNAL, Kind, Problem};
+use crate::api::http::rate_limit::{Visitor, Visitors};
+use crate::api::http::{HttpError, Proxy, body, listener};
+pub use crate::config::admin::Operations;
+use crate::telemetry::logging::{LogFilter, MAX_FILTER_BYTES};
+
+/// Most connections at a time; one address alone gets half of them.
+const CONNECTIONS: usize = 128;
+/// Most requests of one address a second.
+const REQUESTS: u32 = 100;
+
+const NOTHING: Kind = (
+    "no_route",
+    StatusCode::NOT_FOUND,
+    "There is nothing at this path",
+    "there are /livez, /readyz, /version, /metrics and /log; the ledger is at the address under [http]",
+);
+const NO_FILTER: Kind = (
+    "log_filter",
+    StatusCode::BAD_REQUEST,
+    "That is no log filter",
+    "write a level, like info, or levels by module, like info,quipu_node=debug",
+);
+
+/// Answers operators until it is dropped.
+pub struct Server {
+    address: SocketAddr,
+    _stops_when_dropped: watch::Sender<bool>,
+}
+
+/// What the answers are made of.
+#[derive(Clone)]
+struct Known {
+    health: Health,
+    logs: LogFilter,
+    guard: Arc<Guard>,
+    visitors: Arc<Visitors>,
+}
+
+impl Server {
+    /// Listens where the configuration of the node in `dir` says so; nowhere, where it says nothing.
+    ///
+    /// # Errors
+    /// Where the address cannot be listened on, or certificate and key cannot be used.
+    pub fn start(config: &Operations, dir: &Path, health: Health, logs: LogFilter) -> Result<Option<Self>, HttpError> {
+        Self::start_with(config, dir, health, logs, None)
+    }
+
+    /// Like [`Self::start`]. If `credentials` are given, they are used instead of those in `config`.
+    pub(crate) fn start_with(
+        config: &Operations,
+        dir: &Path,
+        health: Health,
+        logs: LogFilter,
+        credentials: Option<Credentials>,
+    ) -> Result<Option<Self>, HttpError> {
+        let Some(settings) = config.listener() else {
+            return Ok(None);
+        };
+        let credentials = credentials.map_or_else(|| Credentials::load(dir, &settings), Ok)?;
+        let (address, listener) = http::open(settings.listen)?;
+        let known = Known {
+            health,
+            logs,
+            guard: Arc::new(Guard::new(&settings, credentials.clone())),
+            visitors: Arc::new(Visitors::new(CONNECTIONS, REQUESTS)),
+        };
+        let (stop, stopped) = watch::channel(false);
+        let site = listener::Site {
+            credentials,
+            proxy: Proxy::default(),
+            visitors: Arc::clone(&known.visitors),
+            router: routes(known),
+        };
+        tokio::spawn(listener::serve(listener, site, stopped));
+        tracing::info!(%address, "operators can ask");
+        Ok(Some(Self {
+            address,
+            _stops_when_dropped: stop,
+        }))
+    }
+
+    /// Where it listens.
+    #[must_use]
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+}
+
+fn routes(known: Known) -> Router {
+    Router::new()
+        .route("/livez", get(alive))
+        .route("/readyz", get(ready))
+        .route("/version", get(version))
+        .route("/metrics", get(metrics))
+        .route("/log", get(filter).put(set_filter))
+        .fallback(nothing)
+        .method_not_allowed_fallback(http::wrong_method)
+        .layer(from_fn_with_state(known.clone(), in_time))
+        .with_state(known)
+}
+
+async fn nothing() -> Problem {
+    Problem::new(NOTHING, "operators ask here, not users of the ledger")
+}
+
+/// Before everything else: the caller's pace.
+async fn in_time(State(known): State<Known>, visitor: Visitor, request: Request, next: Next) -> Response {
+    match known.visitors.count(visitor) {
+        Ok(()) => next.run(request).await,
+        Err(problem) => problem.into_response(),
+    }
+}
+
+async fn alive(State(known): State<Known>) -> Response {
+    verdict("alive", known.health.alive(), &[])
+}
+
+async fn ready(State(known): State<Known>) -> Response {
+    verdict("ready", known.health.ready().await, &known.health.warnings())
+}
+
+/// Yes, or no with the part that fails: for programs that look at the status, and for people.
+fn verdict(question: &str, answer: Result<(), Failing>, warnings: &[Failing]) -> Response {
+    let (status, mut answer) = match answer {
+        Ok(()) => (StatusCode::OK, json!({question: true})),
+        Err(Failing { part, reason }) => {
+            let answer = json!({question: false, "part": part, "reason": reason});
+            (StatusCode::SERVICE_UNAVAILABLE, answer)
+        }
+    };
+    if let Some(answer) = answer.as_object_mut().filter(|_| !warnings.is_empty()) {
+        let warning = |Failing { part, reason }: &Failing| json!({"part": part, "reason": reason});
+        answer.insert("warnings".to_owned(), warnings.iter().map(warning).collect());
+    }
+    told(status, &answer)
+}
+
+fn told(status: StatusCode, answer: &Value) -> Response {
+    (status, [(header::CONTENT_TYPE, "application/json")], answer.to_string()).into_response()
+}
+
+async fn version() -> Response {
+    let version = json!({
+        "program": "quipu-node",
+        "version": env!("CARGO_PKG_VERSION"),
+        "store_format": FORMAT_VERSION,
+    });
+    told(StatusCode::OK, &version)
+}
+
+async fn metrics(State(known): State<Known>) -> Result<Response, Problem> {
+    let ready = known.health.ready().await;
+    // It reads files and asks the database: not on a thread that moves packets.
+    let written = tokio::task::spawn_blocking(move || metrics::write(&known.health, &ready)).await;
+    let failed = |error: String| Problem::new(INTERNAL, error);
+    let text = written.map_err(|error| failed(error.to_string()))?;
+    let text = text.map_err(|error| failed(error.to_string()))?;
+    Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
+}
+
+async fn filter(State(known): State<Known>) -> Response {
+    told(StatusCode::OK, &json!({"filter": known.logs.now()}))
+}
+
+async fn set_filter(State(known): State<Known>, visitor: Visitor, request: Request) -> Result<Response, Problem> {
+    let (head, body) = request.into_parts();
+    let who = known.guard.may_change(visitor, &head)?;
+    let text = read(body).await?;
+    let before = known.logs.now();
+    let set = known.logs.set(text.trim());
+    set.map_err(|error| Problem::new(NO_FILTER, error.to_string()))?;
+    tracing::warn!(who, before, now = known.logs.now(), "the log filter was changed");
+    Ok(filter(State(known)).await)
+}
+
+async fn read(body: Body) -> Result<String, Problem> {
+    let bytes = body::read_with(body, MAX_FILTER_BYTES, |_| Ok(())).await?;
+    String::from_utf8(bytes).map_err(|error| Problem::new(NO_FILTER, error.to_string()))
+}

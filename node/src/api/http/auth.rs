@@ -1,0 +1,404 @@
+//! Access control: the Host and Origin checks, bearer tokens, and login sessions.
+//!
+//! Any web page can send requests to 127.0.0.1, also under a name of its own that resolves there (DNS rebinding). So
+//! an unknown host name is refused, and so is a foreign origin for everything but the explorer's static files. If
+//! there are tokens, nothing of the ledger is served without one. `EventSource` cannot send a token, so a page logs in
+//! for a cookie that no script can read and no other site can use. Only hashes of secrets are compared.
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+use quipu_crypto::random;
+use ring::digest::{SHA256, digest};
+
+use super::Api;
+use super::credentials::{Credentials, Grant};
+use super::problem::{FOREIGN_ORIGIN, INTERNAL, Problem, UNAUTHORISED, WRONG_HOST};
+use super::rate_limit::Visitor;
+use super::routes::explorer;
+use crate::config::http::Settings;
+
+/// Name of the cookie.
+pub(super) const COOKIE: &str = "quipu_session";
+/// How long a login holds.
+const SESSION: Duration = Duration::from_secs(12 * 3600);
+/// Most logins at a time; the oldest one goes first.
+const MAX_SESSIONS: usize = 1024;
+/// Most session cookies of one request that are looked at.
+const MAX_SESSION_COOKIES: usize = 8;
+/// What browsers are told about every answer. Pages run only what comes from here, and nobody frames them.
+const HEADERS: [(HeaderName, &str); 6] = [
+    (
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+         form-action 'none'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
+         trusted-types 'none'",
+    ),
+    (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    (header::REFERRER_POLICY, "no-referrer"),
+    (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+    (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
+    (header::CACHE_CONTROL, "no-store"),
+];
+
+type Fingerprint = [u8; 32];
+
+/// Decides which requests a listener serves.
+pub(crate) struct Guard {
+    has_tls: bool,
+    hosts: Vec<String>,
+    origins: Vec<String>,
+    credentials: Credentials,
+    /// The newest first.
+    sessions: Mutex<VecDeque<Session>>,
+}
+
+/// A login. It ends early if the token that it was made with is revoked.
+struct Session {
+    cookie: Fingerprint,
+    expires: Instant,
+    grant: Grant,
+}
+
+impl Guard {
+    pub(crate) fn new(settings: &Settings, credentials: Credentials) -> Self {
+        Self {
+            has_tls: settings.tls.is_some(),
+            hosts: settings.hosts.clone(),
+            origins: settings.origins.clone(),
+            credentials,
+            sessions: Mutex::default(),
+        }
+    }
+
+    /// Checks the `Host` and `Origin` headers.
+    fn check_page(&self, request: &Parts) -> Result<(), Problem> {
+        let mut named = request.headers.get_all(header::HOST).iter();
+        let host = match (request.uri.authority(), named.next(), named.next()) {
+            (Some(authority), _, None) => authority.as_str(),
+            (None, Some(host), None) => host.to_str().unwrap_or_default(),
+            _ => return Err(Problem::invalid("give the header Host once")),
+        };
+        if !self.is_called(host) {
+            return Err(Problem::new(WRONG_HOST, format!("'{host}' is no name of this node")));
+        }
+        let Some(origin) = request.headers.get(header::ORIGIN) else {
+            return Ok(());
+        };
+        let origin = origin.to_str().unwrap_or_default();
+        // Browsers send `Origin` for module scripts. The files are public, and the same on every node.
+        let is_static = request.method.is_safe() && explorer::file(request.uri.path()).is_some();
+        let is_listed = self.origins.iter().any(|known| known == origin);
+        if is_static || is_listed || self.is_own_origin(origin, host, &request.headers) {
+            return Ok(());
+        }
+        Err(Problem::new(
+            FOREIGN_ORIGIN,
+            format!("the request comes from a page of '{origin}'"),
+        ))
+    }
+
+    /// Whether a page of `origin` was served from the address that it is calling, directly or through a proxy.
+    fn is_own_origin(&self, origin: &str, host: &str, headers: &HeaderMap) -> bool {
+        // A proxy may have replaced `Host`. Then the browser's own comparison counts, which no page can forge.
+        let same_origin = headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin");
+        match origin.split_once("://") {
+            // DNS rebinding fails here, because the proxy has no certificate for the foreign name.
+            Some(("https", authority)) => authority.eq_ignore_ascii_case(host) || same_origin,
+            Some(("http", authority)) if !self.has_tls => {
+                authority.eq_ignore_ascii_case(host) || (same_origin && self.is_called(authority))
+            }
+            _ => false,
+        }
+    }
+
+    /// A name needs somebody who may point it elsewhere; an address means what it says, and so does `localhost`.
+    fn is_called(&self, host: &str) -> bool {
+        let name = match host.rsplit_once(':') {
+            Some((name, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => name,
+            _ => host,
+        };
+        let address = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
+        address.unwrap_or(name).parse::<IpAddr>().is_ok()
+            || name.eq_ignore_ascii_case("localhost")
+            || self.hosts.iter().any(|known| known.eq_ignore_ascii_case(name))
+    }
+
+    /// Checks the caller's token, or the cookie that it got for one.
+    fn check_token(&self, headers: &HeaderMap) -> Result<Grant, Problem> {
+        if let Some(grant) = self.credentials.anonymous() {
+            return Ok(grant);
+        }
+        match bearer(headers)? {
+            Some(token) => self.holder(token).map(|(_, grant)| grant),
+            None => self
+                .find_session(headers)
+                .ok_or_else(|| Problem::new(UNAUTHORISED, "the request shows no token")),
+        }
+    }
+
+    fn holder(&self, token: &[u8]) -> Result<(String, Grant), Problem> {
+        self.credentials.find(&fingerprint(token)).ok_or_else(unknown_token)
+    }
+
+    /// Who the caller is, where everybody may look and few may change: whoever shows a token, or a program on this
+    /// machine that is no page of another site.
+    pub(crate) fn may_change(&self, visitor: Visitor, request: &Parts) -> Result<String, Problem> {
+        if let Some(token) = bearer(&request.headers)? {
+            return self.holder(token).map(|(name, _)| name);
+        }
+        if !visitor.address().is_loopback() {
+            let text = "without a token, only programs on the node's own machine may change this";
+            return Err(Problem::new(UNAUTHORISED, text));
+        }
+        self.check_page(request)
+            .map(|()| "a program on this machine".to_owned())
+    }
+
+    fn find_session(&self, headers: &HeaderMap) -> Option<Grant> {
+        let (shown, now) = (session_cookies(headers), Instant::now());
+        let sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut matching = sessions.iter().filter(|session| shown.contains(&session.cookie));
+        let valid = matching.find(|session| session.expires > now && session.grant.is_valid());
+        valid.map(|session| session.grant.clone())
+    }
+
+    /// Starts a session for a token, and returns its `Set-Cookie` value; `None` if the listener requires no token.
+    pub(super) fn log_in(&self, token: &[u8], headers: &HeaderMap) -> Result<Option<String>, Problem> {
+        if self.credentials.anonymous().is_some() {
+            return Ok(None);
+        }
+        let (_, grant) = self.holder(token)?;
+        let drawn = random::bytes::<32>().map_err(|error| Problem::new(INTERNAL, error.to_string()))?;
+        let secret = hex::encode(drawn);
+        let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        sessions.truncate(MAX_SESSIONS.saturating_sub(1));
+        sessions.push_front(Session {
+            cookie: fingerprint(secret.as_bytes()),
+            expires: Instant::now().checked_add(SESSION).unwrap_or_else(Instant::now),
+            grant,
+        });
+        Ok(Some(self.cookie(&secret, SESSION.as_secs(), headers)))
+    }
+
+    /// Ends the caller's session, and returns the `Set-Cookie` value that deletes its cookie.
+    pub(super) fn log_out(&self, headers: &HeaderMap) -> String {
+        let shown = session_cookies(headers);
+        let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        sessions.retain(|session| !shown.contains(&session.cookie));
+        self.cookie("", 0, headers)
+    }
+
+    /// The cookie has no `Path`, so browsers limit it to the directory of `/login` (RFC 6265, section 5.1.4). Behind a
+    /// proxy, that is the node's sub-path.
+    fn cookie(&self, secret: &str, seconds: u64, headers: &HeaderMap) -> String {
+        // These headers need no trust: they only restrict the cookie of the caller that sends them.
+        let is_https = |name| {
+            headers
+                .get(name)
+                .is_some_and(|value| value.as_bytes().starts_with(b"https"))
+        };
+        let is_secure = self.has_tls || is_https("origin") || is_https("x-forwarded-proto");
+        let secure = if is_secure { "; Secure" } else { "" };
+        format!("{COOKIE}={secret}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}")
+    }
+}
+
+/// The token that the caller shows.
+fn bearer(headers: &HeaderMap) -> Result<Option<&[u8]>, Problem> {
+    let Some(shown) = headers.get(header::AUTHORIZATION) else {
+        return Ok(None);
+    };
+    match shown.as_bytes().split_at_checked(7) {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => Ok(Some(token)),
+        _ => Err(Problem::new(
+            UNAUTHORISED,
+            "the header Authorization is not `Bearer TOKEN`",
+        )),
+    }
+}
+
+fn unknown_token() -> Problem {
+    Problem::new(UNAUTHORISED, "the node does not know this token")
+}
+
+fn fingerprint(secret: &[u8]) -> Fingerprint {
+    let mut fingerprint = [0; 32];
+    fingerprint.copy_from_slice(digest(&SHA256, secret).as_ref());
+    fingerprint
+}
+
+/// The fingerprints of a request's session cookies. There are several if nodes share a host under nested paths.
+fn session_cookies(headers: &HeaderMap) -> Vec<Fingerprint> {
+    let cookies = headers.get_all(header::COOKIE).iter();
+    let cookies = cookies.flat_map(|cookies| cookies.as_bytes().split(|byte| *byte == b';'));
+    cookies
+        .filter_map(|cookie| cookie.trim_ascii().strip_prefix(COOKIE.as_bytes())?.strip_prefix(b"="))
+        .take(MAX_SESSION_COOKIES)
+        .map(fingerprint)
+        .collect()
+}
+
+/// Before everything else: the caller's pace, the name that it uses, and where it comes from.
+pub(super) async fn every(State(api): State<Api>, visitor: Visitor, request: Request, next: Next) -> Response {
+    let (parts, body) = request.into_parts();
+    let checked = api.visitors.count(visitor).and_then(|()| api.guard.check_page(&parts));
+    let mut response = match checked {
+        Ok(()) => next.run(Request::from_parts(parts, body)).await,
+        Err(problem) => problem.into_response(),
+    };
+    for (name, value) in HEADERS {
+        response
+            .headers_mut()
+            .entry(name)
+            .or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+/// Before everything that tells of the ledger: the token.
+pub(super) async fn members(State(api): State<Api>, mut request: Request, next: Next) -> Response {
+    match api.guard.check_token(request.headers()) {
+        Ok(grant) => {
+            request.extensions_mut().insert(grant);
+            next.run(request).await
+        }
+        Err(problem) => problem.into_response(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http;
+
+    use super::*;
+    use crate::config::http::Token;
+
+    fn guard() -> Guard {
+        let settings = Settings {
+            hosts: vec!["node1.example.org".to_owned()],
+            origins: vec!["https://app.example.org".to_owned()],
+            tokens: vec![Token {
+                name: "one".to_owned(),
+                sha256: fingerprint(b"secret"),
+            }],
+            ..Settings::local(7400)
+        };
+        Guard::new(&settings, Credentials::load(".".as_ref(), &settings).unwrap())
+    }
+
+    fn request(headers: &[(HeaderName, &str)]) -> Parts {
+        let mut request = http::Request::get("/v1/status").body(()).unwrap();
+        for (name, value) in headers {
+            request.headers_mut().append(name.clone(), value.parse().unwrap());
+        }
+        request.into_parts().0
+    }
+
+    #[test]
+    fn a_name_that_nobody_allowed_is_refused() {
+        let status = |host: &str| guard().check_page(&request(&[(header::HOST, host)])).is_ok();
+        for host in [
+            "127.0.0.1:7400",
+            "localhost:1",
+            "[::1]:7400",
+            "LOCALHOST",
+            "Node1.Example.org",
+            "10.0.0.1",
+        ] {
+            assert!(status(host), "{host}");
+        }
+        for host in [
+            "evil.example",
+            "127.0.0.1.evil.example:7400",
+            "localhost.evil:7400",
+            "",
+            "localhost@evil",
+        ] {
+            assert!(!status(host), "{host}");
+        }
+        assert!(guard().check_page(&request(&[])).is_err());
+        let twice = [(header::HOST, "localhost"), (header::HOST, "localhost")];
+        assert!(guard().check_page(&request(&twice)).is_err());
+    }
+
+    #[test]
+    fn pages_of_other_sites_are_refused_but_for_those_that_are_listed() {
+        let from = |origin: &str| {
+            let headers = [(header::HOST, "localhost:7400"), (header::ORIGIN, origin)];
+            guard().check_page(&request(&headers)).is_ok()
+        };
+        assert!(from("http://localhost:7400") && from("https://app.example.org"));
+        assert!(from("https://localhost:7400"), "a proxy has terminated TLS");
+        for origin in [
+            "null",
+            "http://localhost:3000",
+            "https://localhost:3000",
+            "http://127.0.0.1:7400",
+            "",
+        ] {
+            assert!(!from(origin), "{origin}");
+        }
+    }
+
+    #[test]
+    fn a_plain_proxy_that_replaces_the_host_serves_only_pages_of_known_names() {
+        let from = |origin: &str, site: &str| {
+            let site = (HeaderName::from_static("sec-fetch-site"), site);
+            let headers = [(header::HOST, "127.0.0.1:7400"), (header::ORIGIN, origin), site];
+            guard().check_page(&request(&headers)).is_ok()
+        };
+        assert!(from("http://localhost:8080", "same-origin"));
+        assert!(!from("http://localhost:8080", "same-site") && !from("http://rebound.example", "same-origin"));
+    }
+
+    #[test]
+    fn a_token_or_the_cookie_for_it_lets_in_and_nothing_else_does() {
+        let guard = guard();
+        let shows = |name: HeaderName, value: &str| guard.check_token(&request(&[(name, value)]).headers).is_ok();
+        assert!(shows(header::AUTHORIZATION, "Bearer secret"));
+        assert!(shows(header::AUTHORIZATION, "bearer secret"));
+        for wrong in ["Bearer secre", "Bearer ", "secret", "Basic secret"] {
+            assert!(!shows(header::AUTHORIZATION, wrong), "{wrong}");
+        }
+        assert!(guard.log_in(b"wrong", &HeaderMap::new()).is_err());
+        let cookie = guard.log_in(b"secret", &HeaderMap::new()).unwrap().unwrap();
+        let cookie = cookie.split(';').next().unwrap();
+        assert!(shows(header::COOKIE, &format!("a=b; {COOKIE}=other; {cookie}")));
+        assert!(!shows(header::COOKIE, &format!("{COOKIE}=")));
+        guard.log_out(&request(&[(header::COOKIE, cookie)]).headers);
+        assert!(!shows(header::COOKIE, cookie));
+    }
+
+    #[test]
+    fn what_all_may_see_is_changed_from_this_machine_or_with_a_token_and_by_no_web_page() {
+        let guard = guard();
+        let who = |from: &str, headers: &[(HeaderName, &str)]| {
+            let visitor = Visitor::from(from.parse::<IpAddr>().unwrap());
+            guard.may_change(visitor, &request(headers)).ok()
+        };
+        let named = |from: &str, host: &str| who(from, &[(header::HOST, host)]).is_some();
+        for here in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {
+            assert!(named(here, "localhost:7500") && named(here, "127.0.0.1"), "{here}");
+        }
+        assert!(!named("192.0.2.1", "localhost:7500") && !named("127.0.0.1", "evil.example:7500"));
+        let page = [
+            (header::HOST, "localhost:7500"),
+            (header::ORIGIN, "http://evil.example"),
+        ];
+        assert_eq!(who("127.0.0.1", &page), None);
+        let shows = |token: &str| who("192.0.2.1", &[(header::AUTHORIZATION, token)]);
+        assert_eq!(shows("Bearer secret").as_deref(), Some("one"));
+        for wrong in ["Bearer secre", "Bearer ", "secret", "Basic secret"] {
+            let here = [(header::HOST, "localhost"), (header::AUTHORIZATION, wrong)];
+            assert!(shows(wrong).is_none() && who("127.0.0.1", &here).is_none(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,381 @@
+//! Keeps executed blocks as the API shows them: each is read and decoded once for all who ask, and what is said of its
+//! transactions is written once.
+//!
+//! Invariant: only executed blocks are here, and those never change; there are few, so memory is bounded. Names of
+//! members and nodes come from the membership that was in force at the block.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use quipu_client::protocol::Unavailable;
+use quipu_crypto::id::{Height, Slot};
+use quipu_crypto::merkle;
+use quipu_ledger::block::{Block, Kind};
+use quipu_ledger::membership::Membership;
+use quipu_ledger::result::{Outcome, Reason};
+use quipu_ledger::transaction::SignedTransaction;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::json::{Digest, Number, Text};
+use super::memberships::Memberships;
+use super::operation::{self, KeyView, OperationView};
+use super::problem::Problem;
+use crate::api::service::ClientService;
+
+/// Blocks that are remembered: those that everybody asks for now.
+const REMEMBERED: usize = 16;
+
+/// See the module.
+pub(super) struct Chain {
+    service: Arc<ClientService>,
+    pub(super) memberships: Memberships,
+    /// The one that was asked for last comes first.
+    recent: Mutex<VecDeque<Arc<Seen>>>,
+    /// The newest certified block that was looked up, and the height up to which its header commits to results.
+    certified: Mutex<(Height, Height)>,
+}
+
+/// An executed block.
+pub(super) struct Seen {
+    pub(super) block: Block,
+    pub(super) outcomes: Vec<Outcome>,
+    /// The membership in force at this block.
+    members: Arc<Membership>,
+    /// Over its transactions.
+    tree: OnceLock<merkle::Tree>,
+    /// What subscribers are told of each transaction, as far as somebody wants to know.
+    told: Vec<EventJson>,
+}
+
+/// The JSON of a transaction event, for each value of its `certified` field.
+#[derive(Default)]
+struct EventJson {
+    uncertified: OnceLock<Box<[u8]>>,
+    certified: OnceLock<Box<[u8]>>,
+}
+
+/// What a block is, without its transactions.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct BlockSummary {
+    height: Number,
+    hash: Digest,
+    /// Hash of the block below; zeros for block 0.
+    previous: Digest,
+    term: Number,
+    /// When the leader made it, ms since 1970.
+    time: Number,
+    kind: BlockKind,
+    /// Slot of the node that made it.
+    proposer: Number,
+    /// Name of that node at this height; null if it was not in the membership.
+    leader: Option<String>,
+    /// Its transactions.
+    count: Number,
+    /// Those that failed.
+    failed: Number,
+    /// The block that the certificate in this one is for; null where it carries none.
+    certificate: Option<Number>,
+}
+
+/// What a block holds.
+#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum BlockKind {
+    /// The votes that made a leader.
+    Opening,
+    /// Transactions, or none.
+    Transactions,
+    /// Who takes part from now on.
+    Membership,
+}
+
+/// Whether a transaction did what it says.
+#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Status {
+    /// It did.
+    Applied,
+    /// It did nothing; `reason` says why.
+    Failed,
+}
+
+/// A transaction, in the list of its block.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct Item {
+    id: Digest,
+    sender: Digest,
+    #[serde(flatten)]
+    names: SenderNames,
+    status: Status,
+    /// Why it failed.
+    reason: Option<&'static str>,
+    /// How many it has.
+    operations: Number,
+    /// Time of the block, in ms since 1970.
+    time: Number,
+    /// Index, from 0, of the operation that made it fail; null if no single operation did.
+    failed_operation: Option<Number>,
+    /// The kind, namespace and key of its first 3 operations.
+    keys: Vec<KeyView>,
+}
+
+/// The names of a transaction's sender at the height of its block.
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+pub(super) struct SenderNames {
+    /// The sender's member name at that height; null if the sender was not a member.
+    member: Option<String>,
+    /// The sender's organisation at that height; null if the sender was not a member.
+    organisation: Option<String>,
+}
+
+/// What became of a transaction.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct TransactionResult {
+    pub(super) id: Digest,
+    pub(super) status: Status,
+    /// Why it failed.
+    pub(super) reason: Option<&'static str>,
+    pub(super) height: Number,
+    /// Its index in the block.
+    pub(super) position: Number,
+    /// Hash of the block.
+    pub(super) block: Digest,
+    /// Whether a majority of the voters has signed what came of it: then there is a receipt.
+    pub(super) certified: bool,
+    /// Index, from 0, of the operation that made it fail; null if no single operation did.
+    pub(super) failed_operation: Option<Number>,
+}
+
+/// A transaction and what became of it.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct Transaction {
+    #[serde(flatten)]
+    result: TransactionResult,
+    /// Time of the block, in ms since 1970.
+    time: Number,
+    sender: Digest,
+    #[serde(flatten)]
+    names: SenderNames,
+    /// Sixteen bytes, as hex.
+    nonce: String,
+    /// ms since 1970.
+    expires_at: Number,
+    memo: Text,
+    operations: Vec<OperationView>,
+    /// The sender's, over the id; 128 hex digits.
+    signature: String,
+    /// Shows that it stands in its block. Left away in events: ask for the transaction to get it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    merkle: Option<MerklePath>,
+}
+
+/// The way from a transaction to the `body_root` of its block.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct MerklePath {
+    /// Position of the leaf.
+    index: Number,
+    /// Leaves in the tree.
+    size: Number,
+    /// Roots of the sibling subtrees, the lowest first.
+    path: Vec<Digest>,
+}
+
+impl Chain {
+    pub(super) fn new(service: Arc<ClientService>) -> Self {
+        Self {
+            memberships: Memberships::new(Arc::clone(&service)),
+            service,
+            recent: Mutex::default(),
+            certified: Mutex::default(),
+        }
+    }
+
+    /// An executed block; none where it is not executed here.
+    pub(super) fn block(&self, height: Height) -> Result<Option<Arc<Seen>>, Problem> {
+        if let Some(seen) = self.remembered(height) {
+            return Ok(Some(seen));
+        }
+        let Some(seen) = self.read(height)?.map(Arc::new) else {
+            return Ok(None);
+        };
+        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        recent.truncate(REMEMBERED.saturating_sub(1));
+        recent.push_front(Arc::clone(&seen));
+        Ok(Some(seen))
+    }
+
+    /// Like [`Self::block`], but bypasses the cache, so that a long read does not evict the newest blocks.
+    pub(super) fn read(&self, height: Height) -> Result<Option<Seen>, Unavailable> {
+        let Some((block, outcomes)) = self.service.executed_block(height)? else {
+            return Ok(None);
+        };
+        let members = self.memberships.get(block.header().membership)?;
+        Ok(Some(Seen::new(block, outcomes, members)))
+    }
+
+    /// Whether a majority has signed a header that commits to the results of the block at `height`.
+    pub(super) fn is_certified(&self, height: Height) -> Result<bool, Unavailable> {
+        let newest = *self.service.status.watch_certified().borrow();
+        let cache = || self.certified.lock().unwrap_or_else(PoisonError::into_inner);
+        let (cached, mut covered) = *cache();
+        // Every subscriber asks this for every block, so the header is read only if it can change the answer.
+        if covered < height && height < newest && cached != newest {
+            let Some(header) = self.service.look(|| self.service.store.header(newest))? else {
+                return Ok(false);
+            };
+            covered = header.executed.height;
+            *cache() = (newest, covered);
+        }
+        Ok(height <= covered)
+    }
+
+    fn remembered(&self, height: Height) -> Option<Arc<Seen>> {
+        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let place = recent.iter().position(|seen| seen.height() == height)?;
+        let seen = recent.remove(place)?;
+        recent.push_front(Arc::clone(&seen));
+        Some(seen)
+    }
+}
+
+impl Seen {
+    fn new(block: Block, outcomes: Vec<Outcome>, members: Arc<Membership>) -> Self {
+        let told = block.transactions().iter().map(|_| EventJson::default()).collect();
+        Self {
+            block,
+            outcomes,
+            members,
+            tree: OnceLock::new(),
+            told,
+        }
+    }
+
+    pub(super) fn height(&self) -> Height {
+        self.block.header().height
+    }
+
+    pub(super) fn summary(&self) -> BlockSummary {
+        let header = self.block.header();
+        let failed = self.outcomes.iter().filter(|outcome| **outcome != Outcome::Applied);
+        let certificate = self.block.body().certificate.as_ref();
+        BlockSummary {
+            height: header.height.into(),
+            hash: self.block.hash().into(),
+            previous: header.previous.into(),
+            term: header.term.into(),
+            time: header.time.into(),
+            kind: match header.kind {
+                Kind::Opening => BlockKind::Opening,
+                Kind::Transactions => BlockKind::Transactions,
+                Kind::Membership => BlockKind::Membership,
+            },
+            proposer: header.proposer.into(),
+            leader: node_name(&self.members, header.proposer),
+            count: self.block.transactions().len().into(),
+            failed: failed.count().into(),
+            certificate: certificate.map(|certificate| certificate.height.into()),
+        }
+    }
+
+    /// Its transactions, in order.
+    pub(super) fn items(&self) -> Vec<Item> {
+        let transactions = self.block.transactions().iter().enumerate();
+        let item = |(position, transaction): (usize, &SignedTransaction)| {
+            let (body, (status, reason, failed_operation)) = (transaction.body(), self.outcome(position));
+            Item {
+                id: transaction.id().into(),
+                sender: body.sender.into(),
+                names: self.sender_names(transaction),
+                status,
+                reason,
+                operations: body.operations.len().into(),
+                time: self.block.header().time.into(),
+                failed_operation,
+                keys: operation::keys(&body.operations),
+            }
+        };
+        transactions.map(item).collect()
+    }
+
+    fn outcome(&self, position: usize) -> (Status, Option<&'static str>, Option<Number>) {
+        outcome_fields(self.outcomes.get(position).copied().unwrap_or(Outcome::Applied))
+    }
+
+    pub(super) fn sender_names(&self, transaction: &SignedTransaction) -> SenderNames {
+        let member = self.members.member(&transaction.body().sender);
+        SenderNames {
+            member: member.map(|member| member.name.clone()),
+            organisation: member.map(|member| member.organisation.clone()),
+        }
+    }
+
+    /// A transaction as it is shown; none beyond the last.
+    pub(super) fn transaction(&self, position: usize, certified: bool) -> Option<Transaction> {
+        let transaction = self.block.transactions().get(position)?;
+        let (body, (status, reason, failed_operation)) = (transaction.body(), self.outcome(position));
+        Some(Transaction {
+            result: TransactionResult {
+                id: transaction.id().into(),
+                status,
+                reason,
+                height: self.height().into(),
+                position: position.into(),
+                block: self.block.hash().into(),
+                certified,
+                failed_operation,
+            },
+            time: self.block.header().time.into(),
+            sender: body.sender.into(),
+            names: self.sender_names(transaction),
+            nonce: hex::encode(body.nonce),
+            expires_at: body.expires_at.into(),
+            memo: body.memo.as_slice().into(),
+            operations: body.operations.iter().map(OperationView::from).collect(),
+            signature: hex::encode(transaction.signature().as_bytes()),
+            merkle: None,
+        })
+    }
+
+    /// The same with the way to the root.
+    pub(super) fn proven(&self, position: usize, certified: bool) -> Option<Transaction> {
+        let tree = self
+            .tree
+            .get_or_init(|| merkle::Tree::new(self.block.body().items.leaves()));
+        let merkle = tree.prove(position).map(|proof| MerklePath {
+            index: proof.index.into(),
+            size: proof.count.into(),
+            path: proof.path.into_iter().map(Digest::from).collect(),
+        });
+        let transaction = self.transaction(position, certified)?;
+        Some(Transaction { merkle, ..transaction })
+    }
+
+    /// What subscribers are told of a transaction, written once for all of them.
+    pub(super) fn told(&self, position: usize, certified: bool) -> &[u8] {
+        self.told.get(position).map_or(&[], |told| {
+            let json = if certified { &told.certified } else { &told.uncertified };
+            json.get_or_init(|| {
+                let transaction = self.transaction(position, certified);
+                serde_json::to_vec(&transaction).unwrap_or_default().into()
+            })
+        })
+    }
+}
+
+/// The fields `status`, `reason` and `failed_operation` of an outcome.
+pub(super) fn outcome_fields(outcome: Outcome) -> (Status, Option<&'static str>, Option<Number>) {
+    let Outcome::Failed(reason) = outcome else {
+        return (Status::Applied, None, None);
+    };
+    let operation = match reason {
+        Reason::NotPermitted { operation } | Reason::RequirementFailed { operation } => Some(operation.into()),
+        Reason::Expired | Reason::Duplicate | Reason::ExpiryTooFar | Reason::UnknownMember => None,
+    };
+    (Status::Failed, Some(reason.code()), operation)
+}
+
+/// The name of the node in a slot.
+pub(super) fn node_name(members: &Membership, slot: Slot) -> Option<String> {
+    members.in_slot(slot).next().map(|node| node.name.clone())
+}

@@ -1,0 +1,78 @@
+//! Reads the body of a request, with a size limit and a timeout for lack of progress.
+
+use std::time::{Duration, Instant};
+
+use axum::body::{Body, Bytes};
+use axum::http::{HeaderMap, header};
+use futures_util::StreamExt as _;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::problem::{Problem, SLOW, TOO_LARGE, WRONG_TYPE};
+use super::rate_limit::Room;
+
+/// Longest time without a byte of the body. A slow upload may take longer in total.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A body has this long, plus [`TIME_PER_BYTE`], so that a trickle cannot hold a connection for hours.
+const GRACE: Duration = Duration::from_secs(60);
+const TIME_PER_BYTE: Duration = Duration::from_millis(1);
+
+/// What a body is, as its sender says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// `application/json`.
+    Json,
+    /// `application/octet-stream`.
+    Bytes,
+}
+
+/// What the headers call the body; other types are refused.
+pub(super) fn kind(headers: &HeaderMap) -> Result<Kind, Problem> {
+    let named = headers
+        .get(header::CONTENT_TYPE)
+        .map(|kind| kind.to_str().unwrap_or("?"));
+    let essence = named.map(|kind| kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase());
+    match essence.as_deref() {
+        Some("application/json") => Ok(Kind::Json),
+        Some("application/octet-stream") => Ok(Kind::Bytes),
+        _ => {
+            let named = named.unwrap_or("missing");
+            Err(Problem::new(WRONG_TYPE, format!("the header Content-Type is {named}")))
+        }
+    }
+}
+
+/// Reads a body of at most `most` bytes. `room` grows with it: whoever sends little at a time holds little.
+pub(super) async fn read(body: Body, most: usize, room: &mut Room) -> Result<Vec<u8>, Problem> {
+    read_with(body, most, |bytes| room.hold(bytes)).await
+}
+
+/// Reads a body of at most `most` bytes. `reserve` is called with each length that the body grows to.
+pub(crate) async fn read_with(
+    body: Body,
+    most: usize,
+    mut reserve: impl FnMut(usize) -> Result<(), Problem>,
+) -> Result<Vec<u8>, Problem> {
+    let stalled = |_| Problem::new(SLOW, format!("no byte of the body arrived for {IDLE_TIMEOUT:?}"));
+    let mut stream = body.into_data_stream();
+    let (mut read, begun) = (Vec::new(), Instant::now());
+    while let Some(piece) = timeout(IDLE_TIMEOUT, stream.next()).await.map_err(stalled)? {
+        let piece: Bytes = piece.map_err(|error| Problem::invalid(format!("the body broke off: {error}")))?;
+        let length = read.len().saturating_add(piece.len());
+        if length > most {
+            return Err(Problem::new(TOO_LARGE, format!("the body has more than {most} bytes")));
+        }
+        let earned = TIME_PER_BYTE.saturating_mul(u32::try_from(length).unwrap_or(u32::MAX));
+        if begun.elapsed() > GRACE.saturating_add(earned) {
+            return Err(Problem::new(SLOW, "the body arrives at less than 1 kB a second"));
+        }
+        reserve(length)?;
+        read.extend_from_slice(&piece);
+    }
+    Ok(read)
+}
+
+/// Reads JSON of a certain form.
+pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+    serde_json::from_slice(bytes).map_err(|error| Problem::invalid(format!("the body: {error}")))
+}

@@ -1,0 +1,92 @@
+//! The TLS certificate and the tokens of a listener, which a reload replaces.
+
+use std::path::Path;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use tokio::sync::watch;
+use tokio_rustls::TlsAcceptor;
+
+use super::{HttpError, acceptor};
+use crate::config::http::{Settings, Token};
+
+/// A listener's current certificate and tokens. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Credentials(Arc<RwLock<Current>>);
+
+/// Dropping one of the senders revokes the [`Grant`]s that were made from it.
+struct Current {
+    tls: Option<TlsAcceptor>,
+    tokens: Vec<(Token, watch::Sender<()>)>,
+    /// Present as long as the listener has never had a token. Removing the last token does not bring it back, because
+    /// that would admit the holder of that token, and everyone else.
+    anonymous: Option<watch::Sender<()>>,
+}
+
+/// A caller's permission to use the API. Logins and event streams hold one, and end when it is revoked.
+#[derive(Clone)]
+pub(super) struct Grant(watch::Receiver<()>);
+
+impl Grant {
+    pub(super) fn is_valid(&self) -> bool {
+        self.0.has_changed().is_ok()
+    }
+
+    /// Resolves when the grant is revoked.
+    pub(super) async fn revoked(mut self) {
+        while self.0.changed().await.is_ok() {}
+    }
+}
+
+impl Credentials {
+    pub(crate) fn load(dir: &Path, settings: &Settings) -> Result<Self, HttpError> {
+        let tls = settings.tls.as_ref().map(|tls| acceptor(dir, tls)).transpose()?;
+        let credentials = Self(Arc::new(RwLock::new(Current {
+            tls: None,
+            tokens: Vec::new(),
+            anonymous: Some(watch::Sender::new(())),
+        })));
+        credentials.replace(tls, &settings.tokens);
+        Ok(credentials)
+    }
+
+    /// Replaces the certificate for new connections, and the tokens. The grants of tokens that remain stay valid.
+    pub(crate) fn replace(&self, tls: Option<TlsAcceptor>, tokens: &[Token]) {
+        let mut current = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let with_sender = |token: &Token| {
+            let kept = current.tokens.iter().find(|(old, _)| old.sha256 == token.sha256);
+            let sender = kept.map_or_else(|| watch::Sender::new(()), |(_, sender)| sender.clone());
+            (token.clone(), sender)
+        };
+        current.tokens = tokens.iter().map(with_sender).collect();
+        current.tls = tls;
+        if !tokens.is_empty() {
+            current.anonymous = None;
+        }
+    }
+
+    /// Whether the listener requires a token and has none.
+    pub(crate) fn refuses_everyone(&self) -> bool {
+        let current = self.read();
+        current.anonymous.is_none() && current.tokens.is_empty()
+    }
+
+    pub(super) fn tls(&self) -> Option<TlsAcceptor> {
+        self.read().tls.clone()
+    }
+
+    /// A grant for any caller, if the listener requires no token.
+    pub(super) fn anonymous(&self) -> Option<Grant> {
+        self.read().anonymous.as_ref().map(|sender| Grant(sender.subscribe()))
+    }
+
+    /// The name of the token with this SHA-256, and a grant for its holder.
+    pub(super) fn find(&self, sha256: &[u8; 32]) -> Option<(String, Grant)> {
+        let current = self.read();
+        let (token, sender) = current.tokens.iter().find(|(token, _)| token.sha256 == *sha256)?;
+        Some((token.name.clone(), Grant(sender.subscribe())))
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Current> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,54 @@
+//! The `max_age` parameter of receipts and proofs. On a quiet network, it makes the leader add an empty block.
+
+use std::time::{Duration, Instant};
+
+use quipu_client::protocol::{Answer, Call, Unavailable};
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::{TimeMs, TransactionId};
+
+use super::Api;
+use super::params::Asked;
+use super::problem::{NOT_CERTIFIED, Problem};
+
+/// How long a request waits for a fresh certified block. The leader adds at most one such block a second.
+const WAIT: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(100);
+/// The greatest `max_age`: a year, in seconds.
+const GREATEST_AGE: u32 = 31_536_000;
+
+/// Takes the parameter from the query.
+pub(super) fn max_age(asked: &mut Asked) -> Result<Option<u32>, Problem> {
+    match asked.parameter("max_age")? {
+        Some(age) if age > GREATEST_AGE => Err(Problem::invalid(format!("'max_age' is 0 to {GREATEST_AGE} seconds"))),
+        age => Ok(age),
+    }
+}
+
+impl Api {
+    /// Waits until the newest certified block is at most `max_age` seconds older than this request.
+    pub(super) async fn await_fresh_block(&self, max_age: u32) -> Result<(), Problem> {
+        let age_ms = u64::from(max_age).saturating_mul(1000);
+        let now = self.service.status.time();
+        let not_before = TimeMs(now.get().saturating_sub(age_ms));
+        let begun = Instant::now();
+        while self.service.look(|| self.service.store.certified_time())? < Some(not_before) {
+            if begun.elapsed() >= WAIT {
+                let detail = format!("the network has certified no block in the last {max_age} s");
+                return Err(Problem::new(NOT_CERTIFIED, detail).again(1000));
+            }
+            // The leader adds a block to settle whether a transaction that expires at this time can still arrive.
+            let lookup = Call::Lookup {
+                id: TransactionId(Hash::ZERO),
+                expires_at: Some(now),
+            };
+            match self.service.answer(lookup).await {
+                // A node that lacks old blocks says this when the block is there and only its certificate is missing.
+                Answer::Unavailable(Unavailable::NotKnownHere { .. }) => {}
+                Answer::Unavailable(unavailable) => return Err(unavailable.into()),
+                _ => {}
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+}

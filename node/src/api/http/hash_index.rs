@@ -1,0 +1,92 @@
+//! Keeps the hashes of the newest blocks, so that a block is found by its hash: the store has no index of them, and
+//! whoever asks for a hash that there is not shall not make the node read a hundred thousand headers.
+//!
+//! Invariant: only executed blocks are here, and those never change. They are read when somebody asks, each one once.
+
+use std::collections::VecDeque;
+
+use quipu_client::protocol::Unavailable;
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::Height;
+use tokio::sync::Mutex;
+
+use crate::api::service::ClientService;
+
+/// So many of the newest blocks are found.
+pub(super) const REMEMBERED: u64 = 100_000;
+/// Headers that are read at a time, before others have their turn.
+const STRIDE: u64 = 1000;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Hashes(Mutex<Run>);
+
+/// Hashes of blocks that follow on each other.
+#[derive(Default)]
+struct Run {
+    first: u64,
+    hashes: VecDeque<Hash>,
+}
+
+impl Hashes {
+    /// The height of an executed block; `newest` is the last one.
+    pub(super) async fn find(
+        &self,
+        service: &ClientService,
+        hash: Hash,
+        newest: Height,
+    ) -> Result<Option<Height>, Unavailable> {
+        let mut run = self.0.lock().await;
+        let end = newest.get().saturating_add(1);
+        run.begin_at(end.saturating_sub(REMEMBERED));
+        while run.end() < end {
+            let heights = run.end()..end.min(run.end().saturating_add(STRIDE));
+            let read = |height| Ok(service.store.block_id(Height(height))?.map(|id| id.hash));
+            let Some(read) = service.look(|| heights.map(read).collect::<Result<Option<Vec<_>>, _>>())? else {
+                break;
+            };
+            run.hashes.extend(read);
+            tokio::task::yield_now().await;
+        }
+        let place = run.hashes.iter().position(|known| *known == hash);
+        Ok(place.map(|place| Height(run.first.saturating_add(length(place)))))
+    }
+}
+
+impl Run {
+    /// Forgets what is below.
+    fn begin_at(&mut self, first: u64) {
+        while self.first < first && self.hashes.pop_front().is_some() {
+            self.first = self.first.saturating_add(1);
+        }
+        self.first = self.first.max(first);
+    }
+
+    fn end(&self) -> u64 {
+        self.first.saturating_add(length(self.hashes.len()))
+    }
+}
+
+fn length(length: usize) -> u64 {
+    u64::try_from(length).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_run_goes_with_the_chain_and_has_no_gap() {
+        let mut run = Run::default();
+        run.hashes.extend((0..10).map(|byte| Hash::from_bytes([byte; 32])));
+        run.begin_at(4);
+        assert_eq!(
+            (run.first, run.end(), run.hashes[0]),
+            (4, 10, Hash::from_bytes([4; 32]))
+        );
+        run.begin_at(3);
+        assert_eq!((run.first, run.end()), (4, 10), "what is forgotten stays so");
+        run.begin_at(500);
+        assert_eq!((run.first, run.end()), (500, 500));
+    }
+}

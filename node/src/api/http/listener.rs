@@ -1,0 +1,135 @@
+//! Accepts HTTP/1 connections, counts them against their client's quota, terminates TLS, and closes stalled ones.
+//!
+//! A request head must arrive within [`HEAD_WAIT`] and fit into [`HEAD_BYTES`]. A response may take any time, as long
+//! as the client reads some of it every [`WRITE_WAIT`].
+
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::Request;
+use axum::response::IntoResponse as _;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_io_timeout::TimeoutStream;
+use tower::ServiceExt as _;
+
+use super::Proxy;
+use super::credentials::Credentials;
+use super::rate_limit::{Seat, Visitor, Visitors};
+
+/// How long a TLS handshake may take.
+const HANDSHAKE_WAIT: Duration = Duration::from_secs(5);
+/// How long the head of a request may take, and how long a quiet connection is kept.
+const HEAD_WAIT: Duration = Duration::from_secs(15);
+/// Longest head of a request, bytes.
+const HEAD_BYTES: usize = 32 * 1024;
+/// Most headers of a request.
+const MAX_HEADERS: usize = 64;
+/// A caller that has taken nothing of its answer for so long is gone.
+const WRITE_WAIT: Duration = Duration::from_secs(20);
+/// Most unsent bytes in a socket. Without a limit, Linux reports a socket as writable only after a third of its buffer
+/// of several megabytes has drained, and a client that reads slowly would look stalled.
+const UNSENT_BYTES: u32 = 32 * 1024;
+/// How long answers may take that are under way when the node stops.
+const DRAIN_WAIT: Duration = Duration::from_millis(500);
+/// Pause after the system had no more connections to give.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// What a listener serves, and to whom.
+pub(crate) struct Site {
+    pub(crate) credentials: Credentials,
+    pub(crate) proxy: Proxy,
+    pub(crate) visitors: Arc<Visitors>,
+    pub(crate) router: Router,
+}
+
+/// Serves until told to stop.
+pub(crate) async fn serve(listener: TcpListener, site: Site, mut stop: watch::Receiver<bool>) {
+    let site = Arc::new(site);
+    let connections = GracefulShutdown::new();
+    loop {
+        let accepted = tokio::select! {
+            accepted = listener.accept() => accepted,
+            _ = stop.changed() => break,
+        };
+        match accepted {
+            Ok((stream, from)) => {
+                let Some(seat) = site.visitors.connect(Visitor::from(from.ip())) else {
+                    tracing::debug!(%from, "a connection too many");
+                    continue;
+                };
+                tokio::spawn(begin(stream, from, seat, Arc::clone(&site), connections.watcher()));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "no connection could be taken");
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    }
+    drop(listener);
+    let _whoever_is_slow_is_cut_off = timeout(DRAIN_WAIT, connections.shutdown()).await;
+}
+
+async fn begin(stream: TcpStream, from: SocketAddr, seat: Seat, site: Arc<Site>, watcher: Watcher) {
+    // Answers are written as a whole: there is nothing to wait for.
+    let _as_fast_as_it_goes = stream.set_nodelay(true);
+    let _best_effort = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES);
+    // Below TLS, so that every byte that the socket takes counts as progress.
+    let mut stream = TimeoutStream::new(stream);
+    stream.set_write_timeout(Some(WRITE_WAIT));
+    let stream = Box::pin(stream);
+    let ended = match site.credentials.tls() {
+        None => talk(stream, from.ip(), seat, site, watcher).await,
+        Some(tls) => match timeout(HANDSHAKE_WAIT, tls.accept(stream)).await {
+            Ok(Ok(stream)) => talk(stream, from.ip(), seat, site, watcher).await,
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => Err("the handshake took too long".to_owned()),
+        },
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%from, error, "a connection has ended");
+    }
+}
+
+async fn talk(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    peer: IpAddr,
+    seat: Seat,
+    site: Arc<Site>,
+    watcher: Watcher,
+) -> Result<(), String> {
+    let seat = Mutex::new(seat);
+    let service = service_fn(move |request: Request<Incoming>| {
+        let visitor = Visitor::from(site.proxy.client(peer, request.headers()));
+        // A trusted proxy's connection counts against the client that is using it.
+        let seated = seat.lock().unwrap_or_else(PoisonError::into_inner).transfer(visitor);
+        let router = site.router.clone();
+        let mut request = request.map(Body::new);
+        request.extensions_mut().insert(visitor);
+        async move {
+            match seated {
+                Ok(()) => router.oneshot(request).await,
+                Err(problem) => Ok::<_, Infallible>(problem.into_response()),
+            }
+        }
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_WAIT)
+        .max_buf_size(HEAD_BYTES)
+        .max_headers(MAX_HEADERS)
+        .serve_connection(TokioIo::new(stream), service);
+    watcher.watch(connection).await.map_err(|error| error.to_string())
+}

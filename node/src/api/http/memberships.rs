@@ -1,0 +1,45 @@
+//! Cache of past memberships, which give the names of members and nodes at a height.
+//!
+//! Every header names the membership block in force. A node has all membership blocks, even if it prunes or has joined
+//! from a snapshot.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use quipu_client::protocol::Unavailable;
+use quipu_crypto::id::Height;
+use quipu_ledger::block::Block;
+use quipu_ledger::membership::Membership;
+
+use crate::api::service::ClientService;
+
+/// Memberships in the cache. Each one comes from a block of at most 1 MiB.
+const CAPACITY: usize = 8;
+
+/// The memberships that were loaded last, by the height of their block.
+pub(super) struct Memberships {
+    service: Arc<ClientService>,
+    cached: Mutex<VecDeque<(Height, Arc<Membership>)>>,
+}
+
+impl Memberships {
+    pub(super) fn new(service: Arc<ClientService>) -> Self {
+        let cached = Mutex::default();
+        Self { service, cached }
+    }
+
+    /// The membership in the block at `height`, which must be an executed membership block.
+    pub(super) fn get(&self, height: Height) -> Result<Arc<Membership>, Unavailable> {
+        let lock = || self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, membership)) = lock().iter().find(|(cached, _)| *cached == height) {
+            return Ok(Arc::clone(membership));
+        }
+        let block = self.service.look(|| self.service.store.block(height))?;
+        let membership = block.as_ref().and_then(Block::membership).cloned().map(Arc::new);
+        let membership = membership.ok_or_else(|| Unavailable::Store(format!("block {height} has no membership")))?;
+        let mut cached = lock();
+        cached.push_front((height, Arc::clone(&membership)));
+        cached.truncate(CAPACITY);
+        Ok(membership)
+    }
+}

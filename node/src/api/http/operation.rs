@@ -1,0 +1,165 @@
+//! JSON forms of a transaction's operations: in full, as outlines without values, and as keys only.
+
+use quipu_ledger::operation::{Condition, Operation};
+use serde::Serialize;
+use serde_json::{Value, json};
+use utoipa::ToSchema;
+
+use super::json::{Place, Text};
+
+/// Operations that a history entry lists.
+const MAX_OUTLINES: usize = 20;
+/// Operations that a block lists for each transaction.
+const MAX_KEYS: usize = 3;
+
+/// One operation of a transaction.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(tag = "kind", rename_all = "lowercase")]
+pub(super) enum OperationView {
+    /// Sets a key to a value.
+    Put { namespace: String, key: Text, value: Text },
+    /// Removes a key.
+    Delete { namespace: String, key: Text },
+    /// Makes the whole transaction fail unless the condition holds.
+    Require {
+        namespace: String,
+        key: Text,
+        condition: ConditionView,
+    },
+}
+
+/// The condition of a `require` operation.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum ConditionView {
+    /// The key has no value.
+    Absent,
+    /// The key has a value.
+    Present,
+    /// The key's value has this version.
+    Version(Place),
+    /// The key has this value.
+    Value(Text),
+}
+
+/// The kind of an operation, and the key that it reads or writes.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(super) struct KeyView {
+    kind: OperationKind,
+    namespace: String,
+    key: Text,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum OperationKind {
+    Put,
+    Delete,
+    Require,
+}
+
+/// An operation without values.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct OperationOutline {
+    #[serde(flatten)]
+    target: KeyView,
+    /// Only in a `require` operation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    condition: Option<ConditionOutline>,
+}
+
+/// The condition of a `require` operation, without its value.
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum ConditionOutline {
+    /// The key has no value.
+    Absent,
+    /// The key has a value.
+    Present,
+    /// The key's value has this version.
+    Version(Place),
+    /// The key has a certain value. Always null here; the transaction has it.
+    Value(Option<Text>),
+}
+
+/// The `operations` of a transaction, as the HTTP API shows them.
+#[must_use]
+pub fn operations_json(operations: &[Operation]) -> Value {
+    json!(operations.iter().map(OperationView::from).collect::<Vec<_>>())
+}
+
+/// The `operations` of a history entry, as the HTTP API shows them: the first 20, without values.
+#[must_use]
+pub fn outlines_json(operations: &[Operation]) -> Value {
+    json!(outlines(operations))
+}
+
+pub(super) fn outlines(operations: &[Operation]) -> Vec<OperationOutline> {
+    operations.iter().take(MAX_OUTLINES).map(Into::into).collect()
+}
+
+pub(super) fn keys(operations: &[Operation]) -> Vec<KeyView> {
+    operations.iter().take(MAX_KEYS).map(Into::into).collect()
+}
+
+impl OperationOutline {
+    /// The length of its namespace and key, in bytes.
+    pub(super) const fn size(&self) -> usize {
+        let (Text::Text(key) | Text::Hex { hex: key }) = &self.target.key;
+        self.target.namespace.len().saturating_add(key.len())
+    }
+}
+
+impl From<&Operation> for OperationView {
+    fn from(operation: &Operation) -> Self {
+        let KeyView { namespace, key, .. } = operation.into();
+        match operation {
+            Operation::Put { value, .. } => Self::Put {
+                namespace,
+                key,
+                value: value.as_slice().into(),
+            },
+            Operation::Delete { .. } => Self::Delete { namespace, key },
+            Operation::Require { condition, .. } => Self::Require {
+                namespace,
+                key,
+                condition: match condition {
+                    Condition::Absent => ConditionView::Absent,
+                    Condition::Present => ConditionView::Present,
+                    Condition::Version(version) => ConditionView::Version((*version).into()),
+                    Condition::Value(value) => ConditionView::Value(value.as_slice().into()),
+                },
+            },
+        }
+    }
+}
+
+impl From<&Operation> for OperationOutline {
+    fn from(operation: &Operation) -> Self {
+        let condition = match operation {
+            Operation::Put { .. } | Operation::Delete { .. } => None,
+            Operation::Require { condition, .. } => Some(match condition {
+                Condition::Absent => ConditionOutline::Absent,
+                Condition::Present => ConditionOutline::Present,
+                Condition::Version(version) => ConditionOutline::Version((*version).into()),
+                Condition::Value(_) => ConditionOutline::Value(None),
+            }),
+        };
+        let target = operation.into();
+        Self { target, condition }
+    }
+}
+
+impl From<&Operation> for KeyView {
+    fn from(operation: &Operation) -> Self {
+        Self {
+            kind: match operation {
+                Operation::Put { .. } => OperationKind::Put,
+                Operation::Delete { .. } => OperationKind::Delete,
+                Operation::Require { .. } => OperationKind::Require,
+            },
+            namespace: operation.namespace().to_string(),
+            key: operation.key().into(),
+        }
+    }
+}

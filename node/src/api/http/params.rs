@@ -1,0 +1,203 @@
+//! Keeps what a request asks for, read strictly: the names in its path and its query, as bytes.
+//!
+//! Invariants: keys may hold any byte, so nothing is taken for text before it must be; a parameter that is unknown,
+//! wrong or given twice is an error that names it, never ignored.
+
+use std::fmt::Display;
+use std::str::FromStr;
+
+use axum::extract::FromRequestParts;
+use axum::http::header::ACCEPT;
+use axum::http::request::Parts;
+use quipu_client::protocol::{Consistency, MAX_PAGE_ENTRIES};
+use quipu_ledger::operation::Namespace;
+
+use super::problem::Problem;
+
+/// Entries of a page where the caller does not say how many.
+const USUAL_PAGE: u32 = 100;
+
+/// Path and query of a request.
+pub(super) struct Asked {
+    path: Vec<Vec<u8>>,
+    query: Vec<(String, Vec<u8>)>,
+    /// Whether raw bytes are wanted instead of JSON.
+    pub(super) raw: bool,
+}
+
+impl<S: Sync> FromRequestParts<S> for Asked {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        // The fourth name is a key. It may contain slashes, because a proxy that rewrites the path decodes `%2F`.
+        let path = parts.uri.path().splitn(5, '/').skip(1);
+        let path = path.map(|name| decode(name, false)).collect::<Result<_, _>>()?;
+        let query = parts.uri.query().unwrap_or_default();
+        let fields = query.split('&').filter(|field| !field.is_empty());
+        let query = fields.map(field).collect::<Result<_, _>>()?;
+        let accepted = parts.headers.get_all(ACCEPT).iter();
+        let raw = accepted
+            .filter_map(|accepted| accepted.to_str().ok())
+            .any(|accepted| accepted.contains("application/octet-stream"));
+        Ok(Self { path, query, raw })
+    }
+}
+
+fn field(field: &str) -> Result<(String, Vec<u8>), Problem> {
+    let (name, value) = field.split_once('=').unwrap_or((field, ""));
+    let name = String::from_utf8(decode(name, true)?)
+        .map_err(|_| Problem::invalid("the name of a query parameter is not UTF-8"))?;
+    Ok((name, decode(value, true)?))
+}
+
+/// Percent-encoded bytes; in a query, a plus is a space.
+fn decode(text: &str, in_query: bool) -> Result<Vec<u8>, Problem> {
+    let mut bytes = text.bytes();
+    let mut decoded = Vec::with_capacity(text.len());
+    while let Some(byte) = bytes.next() {
+        decoded.push(match byte {
+            b'%' => {
+                let digits = [bytes.next().unwrap_or(0), bytes.next().unwrap_or(0)];
+                let mut value = [0];
+                hex::decode_to_slice(digits, &mut value)
+                    .map_err(|_| Problem::invalid(format!("'{text}': two hex digits must follow on each %")))?;
+                let [value] = value;
+                value
+            }
+            b'+' if in_query => b' ',
+            byte => byte,
+        });
+    }
+    Ok(decoded)
+}
+
+impl Asked {
+    /// The name at a place of the path, as bytes; `what` it names, for messages.
+    pub(super) fn name(&self, place: usize, what: &str) -> Result<&[u8], Problem> {
+        let name = self.path.get(place).filter(|name| !name.is_empty());
+        name.map(Vec::as_slice)
+            .ok_or_else(|| Problem::invalid(format!("the path names no {what}")))
+    }
+
+    /// The same where it must be text of a certain form.
+    pub(super) fn named<T: FromStr<Err: Display>>(&self, place: usize, what: &str) -> Result<T, Problem> {
+        read(self.name(place, what)?, what)
+    }
+
+    /// The namespace at a place of the path.
+    pub(super) fn namespace(&self, place: usize) -> Result<Namespace, Problem> {
+        namespace(self.name(place, "namespace")?)
+    }
+
+    /// Takes a parameter of the query.
+    pub(super) fn bytes(&mut self, name: &str) -> Result<Option<Vec<u8>>, Problem> {
+        let Some(place) = self.query.iter().position(|(given, _)| given == name) else {
+            return Ok(None);
+        };
+        let (_, value) = self.query.swap_remove(place);
+        if self.query.iter().any(|(given, _)| given == name) {
+            return Err(Problem::invalid(format!("'{name}' is given more than once")));
+        }
+        Ok(Some(value))
+    }
+
+    /// Takes a parameter that is text of a certain form.
+    pub(super) fn parameter<T: FromStr<Err: Display>>(&mut self, name: &str) -> Result<Option<T>, Problem> {
+        self.bytes(name)?.map(|value| read(&value, name)).transpose()
+    }
+
+    /// Takes a parameter that is one of a few words.
+    pub(super) fn choice<T: Copy>(&mut self, name: &str, words: &[(&str, T)]) -> Result<Option<T>, Problem> {
+        let Some(value) = self.bytes(name)? else {
+            return Ok(None);
+        };
+        let found = words.iter().find(|(word, _)| word.as_bytes() == value);
+        found.map(|(_, meant)| Some(*meant)).ok_or_else(|| {
+            let words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
+            Problem::invalid(format!("'{name}' is one of {}", words.join(", ")))
+        })
+    }
+
+    /// Takes how many entries a page shall have.
+    pub(super) fn limit(&mut self) -> Result<u32, Problem> {
+        let limit = self.parameter("limit")?.unwrap_or(USUAL_PAGE);
+        if (1..=MAX_PAGE_ENTRIES).contains(&limit) {
+            return Ok(limit);
+        }
+        Err(Problem::invalid(format!("'limit' is 1 to {MAX_PAGE_ENTRIES}")))
+    }
+
+    /// Takes how fresh a read must be.
+    pub(super) fn consistency(&mut self) -> Result<Consistency, Problem> {
+        let words = [
+            ("linearizable", Consistency::Linearizable),
+            ("local", Consistency::Local),
+        ];
+        Ok(self.choice("consistency", &words)?.unwrap_or_default())
+    }
+
+    /// Everything was taken, or what is left is an error.
+    pub(super) fn end(&self) -> Result<(), Problem> {
+        match self.query.first() {
+            None => Ok(()),
+            Some((name, _)) => Err(Problem::invalid(format!("there is no parameter '{name}' here"))),
+        }
+    }
+}
+
+/// The name of a namespace.
+pub(super) fn namespace(name: &[u8]) -> Result<Namespace, Problem> {
+    Namespace::new(String::from_utf8_lossy(name)).map_err(|error| Problem::invalid(error.to_string()))
+}
+
+fn read<T: FromStr<Err: Display>>(value: &[u8], what: &str) -> Result<T, Problem> {
+    let text = str::from_utf8(value).map_err(|_| Problem::invalid(format!("'{what}' is not UTF-8")))?;
+    // Rust takes +1 for a number; nobody else does.
+    if text.starts_with('+') {
+        return Err(Problem::invalid(format!("'{what}' begins with a plus")));
+    }
+    text.parse()
+        .map_err(|error| Problem::invalid(format!("'{what}': {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::{Request, Uri};
+
+    use super::*;
+
+    async fn asked(uri: &str) -> Result<Asked, Problem> {
+        let (mut parts, ()) = Request::builder()
+            .uri(uri.parse::<Uri>().unwrap())
+            .body(())
+            .unwrap()
+            .into_parts();
+        Asked::from_request_parts(&mut parts, &()).await
+    }
+
+    #[tokio::test]
+    async fn any_byte_can_stand_in_a_key() {
+        let mut asked = asked("/v1/state/a/b%2Fc%00%ff+?prefix=%fe+%2b").await.unwrap();
+        assert_eq!(asked.name(3, "key").unwrap(), b"b/c\0\xff+");
+        assert_eq!(asked.bytes("prefix").unwrap().unwrap(), b"\xfe +");
+        assert!(asked.end().is_ok());
+    }
+
+    #[tokio::test]
+    async fn what_is_not_understood_is_never_ignored() {
+        assert!(asked("/a%2").await.is_err());
+        assert!(asked("/a?b=%zz").await.is_err());
+        let mut twice = asked("/a?limit=1&limit=2").await.unwrap();
+        assert!(twice.limit().is_err());
+        let mut unknown = asked("/a?limt=1").await.unwrap();
+        assert_eq!(unknown.limit().unwrap(), USUAL_PAGE);
+        assert!(unknown.end().is_err());
+        for wrong in ["1001", "%2B1", "-1", "1.0", ""] {
+            assert!(
+                asked(&format!("/a?limit={wrong}")).await.unwrap().limit().is_err(),
+                "{wrong}"
+            );
+        }
+        assert!(asked("/a?consistency=none").await.unwrap().consistency().is_err());
+    }
+}

@@ -1,0 +1,336 @@
+//! Keeps how much each caller may take, by its address: connections, memory for what it sends and is answered, requests
+//! a second.
+//!
+//! Invariants: whoever floods leaves room for whoever comes new (see `fair`); what an answer takes is held until its
+//! last byte has been written, so a caller who does not read holds its own share and nobody else's. What is small takes
+//! none of that: connections bound it already, and so whoever shares an address with somebody who does not read still
+//! submits and reads.
+
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::body::{Body, Bytes};
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::http::{HeaderName, HeaderValue, header};
+use axum::response::{IntoResponse as _, Response};
+use quipu_client::protocol::Unavailable;
+use serde::Serialize;
+
+use super::Api;
+use super::problem::{self, Problem};
+use crate::queue::fair::{Room as Limit, Shares};
+
+/// What all requests and answers together may take that are not small.
+const MEMORY: Limit = Limit {
+    items: 65_536,
+    bytes: 128 * 1024 * 1024,
+};
+/// What is up to so many bytes long is small.
+pub(super) const SMALL: usize = 16 * 1024;
+/// A caller that was quiet may send so much more at once, in seconds of its pace.
+const BURST: Duration = Duration::from_secs(2);
+/// Callers whose pace is remembered before those that were quiet are forgotten.
+const REMEMBERED: usize = 1024;
+
+/// One caller, as far as its address tells: a network of IPv6 is given to one customer as a whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Visitor(IpAddr);
+
+impl From<IpAddr> for Visitor {
+    fn from(address: IpAddr) -> Self {
+        Self(match address.to_canonical() {
+            IpAddr::V6(address) if !address.is_loopback() => {
+                let [a, b, c, d, ..] = address.segments();
+                Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0).into()
+            }
+            address => address,
+        })
+    }
+}
+
+impl Visitor {
+    pub(crate) const fn address(self) -> IpAddr {
+        self.0
+    }
+}
+
+/// See the module.
+pub(crate) struct Visitors {
+    connections: Mutex<Shares<Visitor>>,
+    memory: Mutex<Shares<Visitor>>,
+    pace: Mutex<Pace>,
+}
+
+/// Who comes how fast: for each caller, the time at which it will have used up what it was given.
+struct Pace {
+    /// What a request costs; none where there is no limit.
+    cost: Option<Duration>,
+    until: HashMap<Visitor, Instant>,
+}
+
+/// A place among the connections; given back when dropped.
+pub(super) struct Seat {
+    visitors: Arc<Visitors>,
+    visitor: Visitor,
+}
+
+/// Memory for a request and its answer; given back when dropped. The only way to answer with more than a few words.
+pub(super) struct Room {
+    visitors: Arc<Visitors>,
+    visitor: Visitor,
+    /// None while it is small.
+    bytes: usize,
+}
+
+/// An answer on its way, with the room that it takes.
+struct Sent {
+    bytes: Vec<u8>,
+    _room: Room,
+}
+
+impl AsRef<[u8]> for Sent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Visitors {
+    pub(crate) fn new(connections: usize, requests_per_second: u32) -> Self {
+        let limit = Limit {
+            items: connections,
+            bytes: 0,
+        };
+        Self {
+            connections: Mutex::new(Shares::new(limit)),
+            memory: Mutex::new(Shares::new(MEMORY)),
+            pace: Mutex::new(Pace {
+                cost: Duration::from_secs(1).checked_div(requests_per_second),
+                until: HashMap::new(),
+            }),
+        }
+    }
+
+    /// A place for one more connection, or none.
+    pub(super) fn connect(self: &Arc<Self>, visitor: Visitor) -> Option<Seat> {
+        let mut shares = lock(&self.connections);
+        shares.has_room(&visitor, 0).then(|| {
+            shares.take(visitor, 0);
+            Seat {
+                visitors: Arc::clone(self),
+                visitor,
+            }
+        })
+    }
+
+    /// Counts a request.
+    pub(crate) fn count(&self, visitor: Visitor) -> Result<(), Problem> {
+        let wait = lock(&self.pace).count(visitor, Instant::now());
+        let ms = |wait: Duration| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
+        match wait {
+            None => Ok(()),
+            Some(wait) => {
+                let text = format!("{} has sent too many requests", visitor.0);
+                Err(Problem::new(problem::TOO_FAST, text).again(ms(wait)))
+            }
+        }
+    }
+
+    /// A part of an answer that is made piece by piece; none where there is no room for it.
+    pub(super) fn part(self: &Arc<Self>, visitor: Visitor, bytes: Vec<u8>) -> Option<Bytes> {
+        let mut room = self.room(visitor);
+        room.hold(bytes.len()).ok()?;
+        Some(Bytes::from_owner(Sent { bytes, _room: room }))
+    }
+
+    fn room(self: &Arc<Self>, visitor: Visitor) -> Room {
+        Room {
+            visitors: Arc::clone(self),
+            visitor,
+            bytes: 0,
+        }
+    }
+}
+
+impl Pace {
+    /// How long the caller has to wait, where it was too fast.
+    fn count(&mut self, visitor: Visitor, now: Instant) -> Option<Duration> {
+        let cost = self.cost?;
+        if self.until.len() >= REMEMBERED {
+            self.until.retain(|_, until| *until > now);
+        }
+        let until = self.until.entry(visitor).or_insert(now);
+        let ahead = until.saturating_duration_since(now);
+        if ahead > BURST {
+            return Some(ahead.saturating_sub(BURST));
+        }
+        *until = now.checked_add(ahead.saturating_add(cost)).unwrap_or(now);
+        None
+    }
+}
+
+impl Drop for Room {
+    fn drop(&mut self) {
+        if self.bytes > 0 {
+            lock(&self.visitors.memory).give_back(&self.visitor, self.bytes);
+        }
+    }
+}
+
+impl Seat {
+    /// Counts the connection against `visitor` from now on, unless that would exceed its share.
+    pub(super) fn transfer(&mut self, visitor: Visitor) -> Result<(), Problem> {
+        if visitor != self.visitor {
+            let mut shares = lock(&self.visitors.connections);
+            shares.give_back(&self.visitor, 0);
+            let has_room = shares.has_room(&visitor, 0);
+            if has_room {
+                self.visitor = visitor;
+            }
+            shares.take(self.visitor, 0);
+            if !has_room {
+                let text = format!(
+                    "{} has too many open requests; see `max_connections` in [http]",
+                    visitor.0
+                );
+                return Err(Problem::new(problem::TOO_FAST, text).again(1000));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        lock(&self.visitors.connections).give_back(&self.visitor, 0);
+    }
+}
+
+impl FromRequestParts<Api> for Room {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
+        let visitor = Visitor::from_request_parts(parts, api).await?;
+        Ok(api.visitors.room(visitor))
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Visitor {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
+        // Whoever serves a connection names its caller; without one nobody gets more than a stranger's share.
+        Ok(parts
+            .extensions
+            .get()
+            .copied()
+            .unwrap_or(Self(IpAddr::V6(Ipv6Addr::UNSPECIFIED))))
+    }
+}
+
+impl Room {
+    /// Holds so many bytes from now on, or as many as before where there is no room for more.
+    pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Problem> {
+        let bytes = if bytes > SMALL { bytes } else { 0 };
+        let mut shares = lock(&self.visitors.memory);
+        if bytes > self.bytes && !shares.has_room(&self.visitor, bytes.saturating_sub(self.bytes)) {
+            return Err(Unavailable::Busy.into());
+        }
+        // Taken first: who holds nothing is forgotten.
+        if bytes > 0 {
+            shares.take(self.visitor, bytes);
+        }
+        if self.bytes > 0 {
+            shares.give_back(&self.visitor, self.bytes);
+        }
+        self.bytes = bytes;
+        Ok(())
+    }
+
+    /// Answers with JSON.
+    pub(super) fn json(self, value: &impl Serialize) -> Result<Response, Problem> {
+        let bytes = serde_json::to_vec(value).map_err(|error| Problem::new(problem::INTERNAL, error.to_string()))?;
+        self.answer(bytes, "application/json")
+    }
+
+    /// Answers with bytes as they are, and what there is to say about them.
+    pub(super) fn raw<const N: usize>(
+        self,
+        bytes: Vec<u8>,
+        notes: [(&'static str, String); N],
+    ) -> Result<Response, Problem> {
+        let mut response = self.answer(bytes, "application/octet-stream")?;
+        for (name, value) in notes {
+            if let Ok(value) = HeaderValue::try_from(value) {
+                response.headers_mut().insert(HeaderName::from_static(name), value);
+            }
+        }
+        Ok(response)
+    }
+
+    fn answer(mut self, bytes: Vec<u8>, kind: &'static str) -> Result<Response, Problem> {
+        self.hold(bytes.len())?;
+        let bytes = Bytes::from_owner(Sent { bytes, _room: self });
+        Ok(([(header::CONTENT_TYPE, kind)], Body::from(bytes)).into_response())
+    }
+}
+
+/// Nothing panics while one is held but shares that are broken.
+fn lock<T>(shares: &Mutex<T>) -> MutexGuard<'_, T> {
+    shares.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn visitor(address: &str) -> Visitor {
+        address.parse::<IpAddr>().unwrap().into()
+    }
+
+    #[test]
+    fn a_customer_is_one_visitor_however_many_addresses_it_has() {
+        assert_eq!(visitor("2001:db8:1:2::1"), visitor("2001:db8:1:2:ffff::9"));
+        assert_ne!(visitor("2001:db8:1:2::1"), visitor("2001:db8:1:3::1"));
+        assert_eq!(visitor("::ffff:10.0.0.1"), visitor("10.0.0.1"));
+        assert_ne!(visitor("10.0.0.1"), visitor("10.0.0.2"));
+    }
+
+    #[test]
+    fn whoever_takes_all_that_it_gets_leaves_room_for_others() {
+        let visitors = Arc::new(Visitors::new(8, 0));
+        let (greedy, modest) = (visitor("10.0.0.1"), visitor("10.0.0.2"));
+        let seats: Vec<_> = std::iter::from_fn(|| visitors.connect(greedy)).collect();
+        assert_eq!(seats.len(), 4);
+        assert!(visitors.connect(modest).is_some());
+        let room = |visitor, bytes| {
+            let mut room = visitors.room(visitor);
+            room.hold(bytes).is_ok().then_some(room)
+        };
+        let unread: Vec<_> = std::iter::from_fn(|| room(greedy, 1024 * 1024)).collect();
+        assert_eq!(unread.len(), 64);
+        assert!(room(modest, 1024 * 1024).is_some());
+        assert!(room(greedy, SMALL).is_some(), "there is always room for a little");
+        let mut grows = room(modest, 1024 * 1024).unwrap();
+        assert!(grows.hold(MEMORY.bytes).is_err());
+        drop((seats, unread, grows));
+        assert!(room(greedy, MEMORY.bytes).is_some(), "all is given back");
+    }
+
+    #[test]
+    fn who_is_too_fast_hears_when_to_come_again_and_others_do_not_suffer() {
+        let mut pace = Pace {
+            cost: Some(Duration::from_millis(100)),
+            until: HashMap::new(),
+        };
+        let (fast, other, now) = (visitor("10.0.0.1"), visitor("10.0.0.2"), Instant::now());
+        let served = (0..100).take_while(|_| pace.count(fast, now).is_none()).count();
+        assert_eq!(served, 21, "two seconds' worth at once, and the one that reaches it");
+        let wait = pace.count(fast, now).unwrap();
+        assert_eq!(wait, Duration::from_millis(100));
+        assert_eq!(pace.count(other, now), None);
+        assert_eq!(pace.count(fast, now + wait), None);
+    }
+}

@@ -1,0 +1,162 @@
+//! Keeps the routes of blocks: the newest ones, and one by its height or its hash.
+//!
+//! Invariant: only executed blocks are shown, so each has the results of its transactions.
+
+use axum::extract::State;
+use axum::response::Response;
+use quipu_client::protocol::Consistency;
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::Height;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::api::http::block_cache::{BlockSummary, Item};
+use crate::api::http::certificate::CertifiedBy;
+use crate::api::http::json::{Digest, Number};
+use crate::api::http::params::Asked;
+use crate::api::http::problem::{NOT_FOUND, Problem};
+use crate::api::http::rate_limit::Room;
+use crate::api::http::{Api, certificate, hash_index};
+
+/// Most bytes of blocks that one page of them looks through.
+const PAGE_BYTES: usize = 8 * 1024 * 1024;
+
+/// A page of blocks.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct BlockPage {
+    /// The newest first.
+    blocks: Vec<BlockSummary>,
+    /// What to give as `before` for those below; null at the end.
+    next: Option<Number>,
+}
+
+/// A block.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct BlockView {
+    #[serde(flatten)]
+    summary: BlockSummary,
+    /// In order.
+    transactions: Vec<Item>,
+    /// What binds its items to its hash.
+    body_root: Digest,
+    /// The height whose state it names.
+    executed: Number,
+    /// Digest of that state.
+    state_digest: Digest,
+    /// The header's bytes, as hex: the hash is over them.
+    header: String,
+    /// The first certificate of this block or of a later one; null if this node has none yet.
+    certified_by: Option<CertifiedBy>,
+}
+
+/// The newest blocks
+#[utoipa::path(
+    get,
+    path = "/v1/blocks",
+    operation_id = "list_blocks",
+    tag = "blocks",
+    params(
+        ("before" = Option<Number>, Query, description = "Only blocks below this height"),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "At most so many; 100 if not given"),
+    ),
+    responses(
+        (status = 200, description = "Blocks, the newest first; fewer than asked for where they are large",
+            body = BlockPage),
+        (status = 404, description = "This node does not have blocks so old"),
+    ),
+)]
+pub(crate) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
+    let (before, limit) = (asked.parameter::<Height>("before")?, asked.limit()?);
+    asked.end()?;
+    let mut newest = api.executed();
+    if before > Some(newest.next()) {
+        // The previous page may come from a node that is ahead. Catch up first, or the blocks between would be skipped.
+        api.service.confirm(Consistency::Linearizable).await?;
+        newest = api.service.look(|| Ok(api.service.store.view()?.height()))?;
+    }
+    let first = match before {
+        Some(before) => before.previous().map(|below| below.min(newest)),
+        None => Some(newest),
+    };
+    let (mut blocks, mut bytes, mut next) = (Vec::new(), 0_usize, first);
+    while let Some(height) = next {
+        if blocks.len() >= usize::try_from(limit).unwrap_or(usize::MAX) || bytes >= PAGE_BYTES {
+            break;
+        }
+        let seen = match api.chain.block(height) {
+            Ok(Some(seen)) => seen,
+            // Whoever asks for those below hears why there are none.
+            Err(problem) if blocks.is_empty() => return Err(problem),
+            Ok(None) | Err(_) => break,
+        };
+        bytes = bytes.saturating_add(seen.block.size());
+        blocks.push(seen.summary());
+        next = height.previous();
+        // Others have their turn.
+        tokio::task::yield_now().await;
+    }
+    // `before` is the lowest one that was shown.
+    let next = next.map(|next| next.next().into());
+    room.json(&BlockPage { blocks, next })
+}
+
+/// A block
+#[utoipa::path(
+    get,
+    path = "/v1/blocks/{block}",
+    operation_id = "get_block",
+    tag = "blocks",
+    params(("block" = String, Path, pattern = "^([0-9]+|[0-9a-f]{64}|latest)$",
+        description = "Its height, its hash (one of the newest 100,000), or `latest`")),
+    responses(
+        (status = 200, description = "The block; as bytes, what `ledger/FORMAT.md` describes", content(
+            (BlockView = "application/json"),
+            (Vec<u8> = "application/octet-stream"),
+        )),
+        (status = 404, description = "It is not executed here"),
+    ),
+)]
+pub(crate) async fn get(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
+    asked.end()?;
+    let newest = api.executed();
+    let height = match asked.name(2, "block")? {
+        b"latest" => newest,
+        hash if hash.len() == 64 => api.height_of(asked.named(2, "hash")?, newest).await?,
+        _ => asked.named(2, "height, hash or latest")?,
+    };
+    let seen = api.chain.block(height)?.ok_or_else(|| {
+        let text = format!("block {height} is not executed here yet; the last one is {newest}");
+        Problem::new(NOT_FOUND, text)
+    })?;
+    if asked.raw {
+        return room.raw(seen.block.encode(), [("quipu-height", height.to_string())]);
+    }
+    let header = seen.block.header();
+    room.json(&BlockView {
+        summary: seen.summary(),
+        transactions: seen.items(),
+        body_root: header.body_root.into(),
+        executed: header.executed.height.into(),
+        state_digest: header.executed.state_digest.into(),
+        header: hex::encode(seen.block.header_bytes()),
+        certified_by: certificate::first_covering(&api, height)?,
+    })
+}
+
+impl Api {
+    /// The last block that is executed here.
+    pub(crate) fn executed(&self) -> Height {
+        *self.service.status.watch_executed().borrow()
+    }
+
+    async fn height_of(&self, hash: Hash, newest: Height) -> Result<Height, Problem> {
+        let found = self.hashes.find(&self.service, hash, newest).await?;
+        found.ok_or_else(|| {
+            let text = format!(
+                "no block with the hash {hash} is among the newest {}",
+                hash_index::REMEMBERED
+            );
+            Problem::new(NOT_FOUND, text)
+        })
+    }
+}

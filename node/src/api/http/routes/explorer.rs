@@ -1,0 +1,60 @@
+//! Keeps the files of the explorer, a web page that every node carries: it works without any other server.
+//!
+//! Invariant: they are told apart by whole names, so no path leads anywhere else. Leaves what they show to
+//! `node/explorer/`.
+
+use axum::extract::Request;
+use axum::http::{Method, header};
+use axum::response::{IntoResponse as _, Response};
+
+use crate::api::http::problem::{NO_ROUTE, Problem, WRONG_METHOD};
+
+/// Names and bytes of the files in `node/explorer`, as `build.rs` lists them.
+const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/explorer.rs"));
+
+/// Whatever is no route of the API: a file of the explorer, or nothing.
+pub(crate) async fn serve(request: Request) -> Response {
+    let Some((name, bytes)) = file(request.uri().path()) else {
+        return Problem::new(NO_ROUTE, format!("'{}' is no path of this node", request.uri().path())).into_response();
+    };
+    if request.method() != Method::GET && request.method() != Method::HEAD {
+        let problem = Problem::new(WRONG_METHOD, format!("'{name}' can only be read"));
+        return ([(header::ALLOW, "GET, HEAD")], problem).into_response();
+    }
+    // A node of another version has other files under the same names.
+    let headers = [(header::CONTENT_TYPE, kind(name)), (header::CACHE_CONTROL, "no-cache")];
+    (headers, bytes).into_response()
+}
+
+/// The name and the bytes of the explorer's file at `path`.
+pub(crate) fn file(path: &str) -> Option<(&'static str, &'static [u8])> {
+    let name = match path.trim_start_matches('/') {
+        "" => "index.html",
+        name => name,
+    };
+    FILES.iter().copied().find(|(known, _)| *known == name)
+}
+
+fn kind(name: &str) -> &'static str {
+    match name.rsplit_once('.').map(|(_, ending)| ending) {
+        Some("html") => "text/html; charset=utf-8",
+        Some("js" | "mjs") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        Some("wasm") => "application/wasm",
+        _ => "application/octet-stream",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_page_is_there_and_every_file_has_a_type_that_browsers_take() {
+        assert!(FILES.iter().any(|(name, _)| *name == "index.html"));
+        for (name, _) in FILES {
+            assert_ne!(kind(name), "application/octet-stream", "{name}");
+        }
+    }
+}

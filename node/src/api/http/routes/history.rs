@@ -1,0 +1,218 @@
+//! The route that lists the versions of a key, with the time, sender and operations of each.
+//!
+//! Each version costs a read of its whole block. A page is therefore built in batches, and ends early once it has read
+//! or listed too much.
+
+use axum::extract::State;
+use axum::response::Response;
+use quipu_client::protocol::{Answer, Call, Consistency, Unavailable, VersionEntry};
+use quipu_crypto::id::Height;
+use quipu_ledger::operation::{Namespace, Version};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::state::{not_executed, unexpected};
+use crate::api::http::block_cache::{Seen, SenderNames};
+use crate::api::http::cursor::Cursor;
+use crate::api::http::json::{Digest, Number, Place, Text, place_word, read_place};
+use crate::api::http::operation::OperationOutline;
+use crate::api::http::params::Asked;
+use crate::api::http::problem::Problem;
+use crate::api::http::rate_limit::Room;
+use crate::api::http::{Api, operation};
+
+/// Versions that are read at a time. The two limits below are checked after each batch.
+const BATCH_VERSIONS: u32 = 25;
+/// A page ends once it has read this many bytes of blocks. That is more than 100 full blocks, the default page size.
+const MAX_BYTES_READ: usize = 32 * 1024 * 1024;
+/// A page ends once it lists this many bytes of keys and values.
+const MAX_BYTES_LISTED: usize = 2 * 1024 * 1024;
+
+/// One writing of a key.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct WritingView {
+    namespace: String,
+    key: Text,
+    /// Null where the key was deleted.
+    value: Option<Text>,
+    deleted: bool,
+    version: Place,
+    /// The transaction.
+    id: Digest,
+    #[serde(flatten)]
+    origin: Origin,
+}
+
+/// The transaction that wrote a version. Every field is null if this node has pruned its block.
+#[derive(Debug, Default, Serialize, ToSchema)]
+struct Origin {
+    /// Time of the block, in ms since 1970.
+    time: Option<Number>,
+    sender: Option<Digest>,
+    #[serde(flatten)]
+    names: SenderNames,
+    /// The first 20 operations of the transaction, without values.
+    operations: Option<Vec<OperationOutline>>,
+    /// The number of all its operations.
+    operation_count: Option<Number>,
+}
+
+/// A page of what a key has held.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct HistoryPage {
+    /// The oldest first.
+    entries: Vec<WritingView>,
+    /// What to give as `after` for the next page; null at the end.
+    next: Option<String>,
+    /// The block up to which this is all.
+    height: Number,
+}
+
+/// What a key has held
+#[utoipa::path(
+    get,
+    path = "/v1/history/{namespace}/{key}",
+    operation_id = "get_history",
+    tag = "state",
+    params(
+        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "Where"),
+        ("key" = String, Path, description = "Percent-encoded, any byte; a slash as %2F"),
+        ("after" = Option<String>, Query, pattern = r"^[0-9]+\.[0-9]+(-[0-9]+)?$",
+            description = "The `next` of the previous page, or a version as HEIGHT.POSITION"),
+        ("at" = Option<Number>, Query, description = "Only versions up to this block; all if not given"),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "At most so many; 100 if not given"),
+        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
+            description = "`linearizable` (default), or `local`: what this node has"),
+    ),
+    responses(
+        (status = 200, description = "Who wrote it and what, the oldest first", body = HistoryPage),
+        (status = 404, description = "This node does not have blocks so old"),
+    ),
+)]
+pub(crate) async fn history(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
+    let (namespace, key) = (asked.namespace(2)?, asked.name(3, "key")?.to_vec());
+    let cursor = Cursor::take(&mut asked, read_place)?;
+    let (limit, consistency) = (asked.limit()?, asked.consistency()?);
+    asked.end()?;
+    let consistency = cursor.consistency(&api, consistency);
+    let mut page = PageBuilder {
+        api: &api,
+        namespace,
+        key,
+        remaining: limit,
+        entries: Vec::new(),
+        block: None,
+        bytes_read: 0,
+        bytes_listed: 0,
+    };
+    let (mut versions, mut next, executed) = page.read_batch(cursor.after, consistency).await?;
+    let height = cursor.at.unwrap_or(executed);
+    if height > executed {
+        return Err(not_executed(executed));
+    }
+    loop {
+        for entry in versions.iter().filter(|entry| entry.version.height <= height) {
+            page.push(entry)?;
+        }
+        next = next.filter(|next| next.height <= height);
+        if next.is_none() || page.is_full() {
+            break;
+        }
+        tokio::task::yield_now().await;
+        // This node has executed `height`, so the later batches need no confirmation by the leader.
+        (versions, next, _) = page.read_batch(next, Consistency::Local).await?;
+    }
+    room.json(&HistoryPage {
+        entries: page.entries,
+        next: next.map(|next| cursor.next(place_word(next), height)),
+        height: height.into(),
+    })
+}
+
+/// A page under construction, and the work that it has cost so far.
+struct PageBuilder<'a> {
+    api: &'a Api,
+    namespace: Namespace,
+    key: Vec<u8>,
+    /// How many more entries the caller wants.
+    remaining: u32,
+    entries: Vec<WritingView>,
+    /// The block of the last entry. Consecutive versions are often in the same block.
+    block: Option<Seen>,
+    bytes_read: usize,
+    bytes_listed: usize,
+}
+
+impl PageBuilder<'_> {
+    /// Returns the next versions, the cursor after them if there are more, and the executed height.
+    async fn read_batch(
+        &self,
+        after: Option<Version>,
+        consistency: Consistency,
+    ) -> Result<(Vec<VersionEntry>, Option<Version>, Height), Problem> {
+        let call = Call::History {
+            namespace: self.namespace.clone(),
+            key: self.key.clone(),
+            after,
+            limit: self.remaining.min(BATCH_VERSIONS),
+            consistency,
+        };
+        match self.api.call(call).await? {
+            Answer::Versions { versions, next, height } => Ok((versions, next, height)),
+            _ => Err(unexpected()),
+        }
+    }
+
+    const fn is_full(&self) -> bool {
+        self.remaining == 0 || self.bytes_read >= MAX_BYTES_READ || self.bytes_listed >= MAX_BYTES_LISTED
+    }
+
+    fn push(&mut self, entry: &VersionEntry) -> Result<(), Problem> {
+        self.load_block(entry.version.height)?;
+        let origin = self.block.as_ref().and_then(|seen| Origin::new(seen, entry.version));
+        let origin = origin.unwrap_or_default();
+        let outlines = origin.operations.iter().flatten().map(OperationOutline::size);
+        let value = entry.value.as_ref().map(|value| value.as_slice());
+        let sizes = outlines.chain(value.map(<[u8]>::len)).chain([self.key.len()]);
+        self.bytes_listed = sizes.fold(self.bytes_listed, usize::saturating_add);
+        self.remaining = self.remaining.saturating_sub(1);
+        self.entries.push(WritingView {
+            namespace: self.namespace.to_string(),
+            key: self.key.as_slice().into(),
+            value: value.map(Text::from),
+            deleted: value.is_none(),
+            version: entry.version.into(),
+            id: entry.id.into(),
+            origin,
+        });
+        Ok(())
+    }
+
+    fn load_block(&mut self, height: Height) -> Result<(), Problem> {
+        if self.block.as_ref().is_some_and(|seen| seen.height() == height) {
+            return Ok(());
+        }
+        self.block = match self.api.chain.read(height) {
+            // The block was pruned after its value was read.
+            Err(Unavailable::NotKnownHere { .. }) => None,
+            read => read?,
+        };
+        let size = self.block.as_ref().map_or(0, |seen| seen.block.size());
+        self.bytes_read = self.bytes_read.saturating_add(size);
+        Ok(())
+    }
+}
+
+impl Origin {
+    fn new(seen: &Seen, version: Version) -> Option<Self> {
+        let transaction = seen.block.transactions().get(usize::try_from(version.position).ok()?)?;
+        let body = transaction.body();
+        Some(Self {
+            time: Some(seen.block.header().time.into()),
+            sender: Some(body.sender.into()),
+            names: seen.sender_names(transaction),
+            operations: Some(operation::outlines(&body.operations)),
+            operation_count: Some(body.operations.len().into()),
+        })
+    }
+}

@@ -1,0 +1,74 @@
+//! Keeps the routes by which a page trades a token for a cookie, and gives it back.
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use crate::api::http::body::Kind;
+use crate::api::http::params::Asked;
+use crate::api::http::problem::{Problem, WRONG_TYPE};
+use crate::api::http::rate_limit::Room;
+use crate::api::http::{Api, body};
+
+/// Longest body.
+const MAX_BODY: usize = 4096;
+
+/// Who logs in.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Login {
+    /// A token of the node's configuration.
+    token: String,
+}
+
+/// Log in for a cookie
+///
+/// For pages, whose `EventSource` can send no token. Where the node has no tokens, there is nothing to log in for, and
+/// no cookie comes.
+#[utoipa::path(
+    post,
+    path = "/login",
+    operation_id = "log_in",
+    tag = "session",
+    request_body = Login,
+    responses(
+        (status = 204, description = "The cookie holds for twelve hours"),
+        (status = 401, description = "The node does not know the token"),
+    ),
+    security(()),
+)]
+pub(crate) async fn log_in(
+    State(api): State<Api>,
+    mut room: Room,
+    asked: Asked,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, Problem> {
+    asked.end()?;
+    if body::kind(&headers)? != Kind::Json {
+        return Err(Problem::new(WRONG_TYPE, "give the token as JSON: {\"token\": \"...\"}"));
+    }
+    let Login { token } = body::json(&body::read(body, MAX_BODY, &mut room).await?)?;
+    Ok(match api.guard.log_in(token.as_bytes(), &headers)? {
+        Some(cookie) => (StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response(),
+        None => StatusCode::NO_CONTENT.into_response(),
+    })
+}
+
+/// Log out
+#[utoipa::path(
+    post,
+    path = "/logout",
+    operation_id = "log_out",
+    tag = "session",
+    responses((status = 204, description = "The cookie holds no longer")),
+    security(()),
+)]
+pub(crate) async fn log_out(State(api): State<Api>, asked: Asked, headers: HeaderMap) -> Result<Response, Problem> {
+    asked.end()?;
+    let cookie = api.guard.log_out(&headers);
+    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
+}

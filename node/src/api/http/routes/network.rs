@@ -1,0 +1,402 @@
+//! Keeps the routes that tell who takes part, and where each node stands.
+//!
+//! Invariant: a node is asked by others at most once a second, however many look: what it said is remembered for so
+//! long. One that does not answer is shown with what is known of it.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::extract::State;
+use axum::response::Response;
+use quipu_client::client::{Client, ClientSettings, Endpoint};
+use quipu_client::protocol::{Accused, Answer, Call, ClockStatus, DiskStatus, NodeStatus};
+use quipu_crypto::key::SecretKey;
+use quipu_ledger::block::{Block, Items};
+use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation};
+use serde::Serialize;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use utoipa::ToSchema;
+
+use crate::api::http::Api;
+use crate::api::http::block_cache::node_name;
+use crate::api::http::json::{Digest, Number};
+use crate::api::http::params::Asked;
+use crate::api::http::problem::{INTERNAL, Problem};
+use crate::api::http::rate_limit::Room;
+use crate::config::Contact;
+
+/// How long another node may take to say where it stands.
+const ASK: Duration = Duration::from_secs(1);
+/// How long its answer serves everybody who asks.
+const FRESH: Duration = Duration::from_secs(1);
+
+/// The network and who takes part in it.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct NetworkView {
+    /// Its id: the hash of its genesis.
+    network: Digest,
+    name: String,
+    /// What orders transactions.
+    engine: &'static str,
+    /// The block with this membership.
+    membership: Number,
+    /// The longest allowed time between submitting a transaction and its expiry, in milliseconds.
+    max_lifetime_ms: Number,
+    organisations: Vec<OrganisationView>,
+    nodes: Vec<NodeView>,
+    members: Vec<MemberView>,
+    namespaces: Vec<NamespaceView>,
+}
+
+/// A party to the network.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct OrganisationView {
+    name: String,
+    /// Its administrator's.
+    key: Digest,
+}
+
+/// A node as the chain names it.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct NodeView {
+    slot: Number,
+    name: String,
+    organisation: String,
+    key: Digest,
+    /// `host:port`, for QUIC.
+    address: String,
+    role: Vote,
+    /// Whether it leads now, as far as this node knows.
+    leader: bool,
+}
+
+/// Whether a node votes.
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum Vote {
+    Voter,
+    Learner,
+}
+
+/// Someone who may send transactions.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct MemberView {
+    name: String,
+    organisation: String,
+    key: Digest,
+    roles: Vec<String>,
+}
+
+/// A namespace.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct NamespaceView {
+    name: String,
+    /// Who may write there: `everyone`, `role NAME`, `organisation NAME` or `member NAME`.
+    writers: Vec<String>,
+}
+
+/// Where each node stands.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct NodesView {
+    nodes: Vec<StatusView>,
+}
+
+/// Where a node stands. Of one that does not answer only name and slot are known.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct StatusView {
+    network: Digest,
+    name: String,
+    slot: Number,
+    /// `leader`, `follower`, `candidate`, `learner`, `waiting`, `recovering`; `unreachable` where it does not answer.
+    role: String,
+    term: Option<Number>,
+    /// Name of the node that it believes to lead.
+    leader: Option<String>,
+    /// Its last block.
+    height: Option<Number>,
+    /// The last block that it has executed.
+    executed: Option<Number>,
+    /// The last block that it has a certificate for.
+    certified: Option<Number>,
+    /// Hash of its last block.
+    tip: Option<Digest>,
+    /// Transactions that wait for a block.
+    waiting: Option<Number>,
+    /// Of its program.
+    version: Option<String>,
+    disk: Option<DiskView>,
+    clock: Option<ClockView>,
+    /// Who has lied, as it can prove.
+    accused: Vec<AccusedView>,
+}
+
+/// A node's disk.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct DiskView {
+    /// Bytes that are free.
+    free: Number,
+    /// Below so many it takes no blocks.
+    floor: Number,
+    /// Whether it takes none now.
+    full: bool,
+}
+
+/// A node's clock, beside those of the others.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct ClockView {
+    /// So far ahead of their median, ms; negative where it is behind.
+    #[schema(pattern = "^-?[0-9]+$")]
+    ahead_ms: String,
+    /// Whether that is too far to lead.
+    wrong: bool,
+}
+
+/// A node that has lied.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct AccusedView {
+    slot: Number,
+    /// What it did, in words.
+    lie: String,
+}
+
+/// The network and who takes part
+#[utoipa::path(
+    get,
+    path = "/v1/network",
+    operation_id = "get_network",
+    tag = "network",
+    responses((status = 200, description = "As committed when the request came in, or later", body = NetworkView)),
+)]
+pub(crate) async fn network(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
+    asked.end()?;
+    let Answer::Block { block: Some(block), .. } = api.call(Call::Membership).await? else {
+        return Err(Problem::new(INTERNAL, "the membership in force is not here"));
+    };
+    let block = Block::decode(&block).map_err(|error| Problem::new(INTERNAL, error.to_string()))?;
+    let Items::Membership(record) = &block.body().items else {
+        return Err(Problem::new(
+            INTERNAL,
+            "the membership in force is in no membership block",
+        ));
+    };
+    let (members, leader) = (record.membership(), api.service.status.get().leader);
+    let node = |node: &Node| NodeView {
+        slot: node.slot.into(),
+        name: node.name.clone(),
+        organisation: node.organisation.clone(),
+        key: node.key.into(),
+        address: node.address.clone(),
+        role: match node.role {
+            NodeRole::Voter => Vote::Voter,
+            NodeRole::Learner => Vote::Learner,
+        },
+        leader: leader == Some(node.slot),
+    };
+    room.json(&NetworkView {
+        network: api.about.network.into(),
+        name: api.about.name.clone(),
+        engine: "raft",
+        membership: block.header().height.into(),
+        max_lifetime_ms: members.parameters.max_lifetime_ms.into(),
+        organisations: members.organisations.iter().map(OrganisationView::from).collect(),
+        nodes: members.nodes.iter().map(node).collect(),
+        members: members.members.iter().map(MemberView::from).collect(),
+        namespaces: members.namespaces.iter().map(NamespaceView::from).collect(),
+    })
+}
+
+/// Where this node stands
+#[utoipa::path(
+    get,
+    path = "/v1/status",
+    operation_id = "get_status",
+    tag = "network",
+    responses((status = 200, description = "As it sees itself", body = StatusView)),
+)]
+pub(crate) async fn status(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
+    asked.end()?;
+    let (status, members) = (api.service.status.get(), api.service.members.now());
+    room.json(&StatusView::new(&status, &members))
+}
+
+/// Where all nodes stand
+#[utoipa::path(
+    get,
+    path = "/v1/nodes",
+    operation_id = "list_nodes",
+    tag = "network",
+    responses((status = 200, description = "As each of them says, within the last second", body = NodesView)),
+)]
+pub(crate) async fn nodes(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
+    asked.end()?;
+    let (own, members) = (api.service.status.get(), api.service.members.now());
+    let others = api
+        .neighbours
+        .ask(&members, api.service.members.contacts(), own.slot.get())
+        .await;
+    let status = |node: &Node| {
+        let others = others.iter().find(|status| status.slot == node.slot);
+        let status = if node.slot == own.slot { Some(&own) } else { others };
+        status.map_or_else(
+            || StatusView::unreachable(own.network.into(), node),
+            |status| StatusView::new(status, &members),
+        )
+    };
+    let nodes = members.nodes.iter().map(status).collect();
+    room.json(&NodesView { nodes })
+}
+
+/// The other nodes, asked as one of them.
+pub(crate) struct Neighbours {
+    key: SecretKey,
+    told: Mutex<Option<(Instant, Arc<[NodeStatus]>)>>,
+}
+
+impl Neighbours {
+    pub(crate) fn new(key: SecretKey) -> Self {
+        let told = Mutex::default();
+        Self { key, told }
+    }
+
+    /// What they say of themselves.
+    async fn ask(&self, members: &Membership, contacts: &[Contact], own: u32) -> Arc<[NodeStatus]> {
+        let mut told = self.told.lock().await;
+        if let Some((_, statuses)) = told.as_ref().filter(|(when, _)| when.elapsed() < FRESH) {
+            return Arc::clone(statuses);
+        }
+        let others: Vec<Endpoint> = members
+            .nodes
+            .iter()
+            .filter(|node| node.slot.get() != own)
+            .map(Into::into)
+            .collect();
+        let statuses: Arc<[NodeStatus]> = self.statuses(others, contacts).await.into();
+        *told = Some((Instant::now(), Arc::clone(&statuses)));
+        statuses
+    }
+
+    async fn statuses(&self, others: Vec<Endpoint>, contacts: &[Contact]) -> Vec<NodeStatus> {
+        let slots: Vec<_> = others.iter().map(|node| node.slot).collect();
+        let Ok(client) = Client::with_contacts(others, contacts, &self.key, ClientSettings::default()) else {
+            return Vec::new();
+        };
+        let mut asked = JoinSet::new();
+        for slot in slots {
+            let client = client.clone();
+            asked.spawn(async move { client.call_node(slot, Call::Status, ASK).await });
+        }
+        let answers = asked.join_all().await;
+        client.close().await;
+        let status = |answer| match answer {
+            Ok(Answer::Status(status)) => Some(*status),
+            _ => None,
+        };
+        answers.into_iter().filter_map(status).collect()
+    }
+}
+
+impl StatusView {
+    fn new(status: &NodeStatus, members: &Membership) -> Self {
+        Self {
+            network: status.network.into(),
+            name: status.name.clone(),
+            slot: status.slot.into(),
+            role: status.role.clone(),
+            term: Some(status.term.into()),
+            leader: status.leader.and_then(|leader| node_name(members, leader)),
+            height: Some(status.tip.height.into()),
+            executed: Some(status.executed.height.into()),
+            certified: Some(status.certified.into()),
+            tip: Some(status.tip.hash.into()),
+            waiting: Some(status.waiting.into()),
+            version: Some(status.version.clone()),
+            disk: Some((&status.disk).into()),
+            clock: Some((&status.clock).into()),
+            accused: status.accused.iter().map(AccusedView::from).collect(),
+        }
+    }
+
+    fn unreachable(network: Digest, node: &Node) -> Self {
+        Self {
+            network,
+            name: node.name.clone(),
+            slot: node.slot.into(),
+            role: "unreachable".to_owned(),
+            term: None,
+            leader: None,
+            height: None,
+            executed: None,
+            certified: None,
+            tip: None,
+            waiting: None,
+            version: None,
+            disk: None,
+            clock: None,
+            accused: Vec::new(),
+        }
+    }
+}
+
+impl From<&Organisation> for OrganisationView {
+    fn from(organisation: &Organisation) -> Self {
+        Self {
+            name: organisation.name.clone(),
+            key: organisation.key.into(),
+        }
+    }
+}
+
+impl From<&Member> for MemberView {
+    fn from(member: &Member) -> Self {
+        Self {
+            name: member.name.clone(),
+            organisation: member.organisation.clone(),
+            key: member.key.into(),
+            roles: member.roles.clone(),
+        }
+    }
+}
+
+impl From<&NamespaceRights> for NamespaceView {
+    fn from(namespace: &NamespaceRights) -> Self {
+        let writer = |grant: &Grant| match grant {
+            Grant::Everyone => "everyone".to_owned(),
+            Grant::Role(name) => format!("role {name}"),
+            Grant::Organisation(name) => format!("organisation {name}"),
+            Grant::Member(name) => format!("member {name}"),
+        };
+        Self {
+            name: namespace.name.to_string(),
+            writers: namespace.writers.iter().map(writer).collect(),
+        }
+    }
+}
+
+impl From<&DiskStatus> for DiskView {
+    fn from(disk: &DiskStatus) -> Self {
+        Self {
+            free: disk.free.into(),
+            floor: disk.floor.into(),
+            full: disk.full,
+        }
+    }
+}
+
+impl From<&ClockStatus> for ClockView {
+    fn from(clock: &ClockStatus) -> Self {
+        Self {
+            ahead_ms: clock.ahead_ms.to_string(),
+            wrong: clock.wrong,
+        }
+    }
+}
+
+impl From<&Accused> for AccusedView {
+    fn from(accused: &Accused) -> Self {
+        Self {
+            slot: accused.slot.into(),
+            lie: accused.lie.clone(),
+        }
+    }
+}

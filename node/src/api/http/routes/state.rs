@@ -1,0 +1,238 @@
+//! The routes that read the world state: one key, a range of keys, and the proof of a key.
+//!
+//! Invariant: a read sees every write that was acknowledged before it, unless the caller is content with `local`.
+
+use axum::extract::State;
+use axum::response::Response;
+use quipu_client::protocol::{Answer, Call, Consistency, Entry, ExtendedCall};
+use quipu_crypto::id::Height;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::proof::Question;
+use quipu_ledger::range::KeyRange;
+use quipu_ledger::state::StateKey;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::api::http::cursor::Cursor;
+use crate::api::http::json::{Number, Place, Text};
+use crate::api::http::params::Asked;
+use crate::api::http::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
+use crate::api::http::rate_limit::Room;
+use crate::api::http::{Api, freshness};
+
+/// A value of the world state.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct EntryView {
+    namespace: String,
+    key: Text,
+    value: Text,
+    /// The transaction that wrote it.
+    version: Place,
+}
+
+/// A value, and the state that it was read from.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct ValueView {
+    #[serde(flatten)]
+    entry: EntryView,
+    /// The block after which it was so.
+    height: Number,
+}
+
+/// A page of the world state.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct EntryPage {
+    /// In ascending order of their keys, or descending with `reverse`.
+    entries: Vec<EntryView>,
+    /// What to give as `after` for the next page; null at the end.
+    next: Option<String>,
+    /// The block after which it was so.
+    height: Number,
+    /// Whether the namespace is in the current membership. A removed namespace can still have entries.
+    namespace_exists: bool,
+}
+
+/// The keys of a namespace
+#[utoipa::path(
+    get,
+    path = "/v1/state/{namespace}",
+    operation_id = "list_state",
+    tag = "state",
+    params(
+        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "Where"),
+        ("prefix" = Option<String>, Query, description = "What the keys begin with; percent-encoded, any byte"),
+        ("end" = Option<String>, Query,
+            description = "Only keys that sort before this one, in either direction; percent-encoded, any byte"),
+        ("reverse" = Option<bool>, Query, description = "Lists the keys in descending order; false if not given"),
+        ("after" = Option<String>, Query, pattern = "^([0-9a-f]{2})*(-[0-9]+)?$",
+            description = "The `next` of the previous page; the read continues at the height of that page"),
+        ("at" = Option<Number>, Query, description = "As they were after this block; now if not given"),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "At most so many; 100 if not given"),
+        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
+            description = "`linearizable` (default), or `local`: what this node has"),
+    ),
+    responses(
+        (status = 200, description = "Keys in order; a page may be short or empty and have a `next`", body = EntryPage),
+        (status = 404, description = "This node does not have blocks so old"),
+    ),
+)]
+pub(crate) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
+    let namespace = asked.namespace(2)?;
+    let cursor = Cursor::take(&mut asked, |key| hex::decode(key).ok())?;
+    let mut range = KeyRange::new(namespace.clone(), asked.bytes("prefix")?.unwrap_or_default());
+    range.end = asked.bytes("end")?;
+    range.reverse = asked.parameter("reverse")?.unwrap_or_default();
+    let (limit, consistency) = (asked.limit()?, asked.consistency()?);
+    asked.end()?;
+    let call = ExtendedCall::ScanRange {
+        range,
+        after: cursor.after.clone().map(Into::into),
+        at: cursor.at,
+        limit,
+        consistency: cursor.consistency(&api, consistency),
+    };
+    let (entries, next, height) = match api.service.answer_extended(call).await {
+        Answer::Unavailable(unavailable) => return Err(unavailable.into()),
+        Answer::Entries { entries, next, height } => (entries, next, height),
+        Answer::NotFound { height } => return Err(not_executed(height)),
+        _ => return Err(unexpected()),
+    };
+    room.json(&EntryPage {
+        entries: entries
+            .into_iter()
+            .map(|entry| EntryView::new(&namespace, &entry))
+            .collect(),
+        next: next.map(|key| cursor.next(hex::encode(key), height)),
+        height: height.into(),
+        namespace_exists: namespace_exists(&api, &namespace),
+    })
+}
+
+/// The value of a key
+#[utoipa::path(
+    get,
+    path = "/v1/state/{namespace}/{key}",
+    operation_id = "get_state",
+    tag = "state",
+    params(
+        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "Where"),
+        ("key" = String, Path, description = "Percent-encoded, any byte; a slash as %2F"),
+        ("at" = Option<Number>, Query, description = "As it was after this block; now if not given"),
+        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
+            description = "`linearizable` (default), or `local`: what this node has"),
+    ),
+    responses(
+        (status = 200, description = "The value; as bytes, with the headers Quipu-Height and Quipu-Version", content(
+            (ValueView = "application/json"),
+            (Vec<u8> = "application/octet-stream"),
+        )),
+        (status = 404, description = "The key holds nothing"),
+    ),
+)]
+pub(crate) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
+    let (namespace, key) = (asked.namespace(2)?, asked.name(3, "key")?.to_vec());
+    let (at, consistency) = (asked.parameter("at")?, asked.consistency()?);
+    asked.end()?;
+    let call = Call::Get {
+        namespace: namespace.clone(),
+        key,
+        at,
+        consistency,
+    };
+    let Answer::Value { entry, height } = api.call(call).await? else {
+        return Err(unexpected());
+    };
+    let Some(entry) = entry else {
+        let mut detail = format!("the key holds nothing after block {height}");
+        if !namespace_exists(&api, &namespace) {
+            detail = format!("there is no namespace '{namespace}' in this network, and {detail}");
+        }
+        return Err(Problem::new(NOT_FOUND, detail));
+    };
+    if asked.raw {
+        let notes = [
+            ("quipu-height", height.to_string()),
+            ("quipu-version", entry.version.to_string()),
+        ];
+        return room.raw(entry.value, notes);
+    }
+    room.json(&ValueView {
+        entry: EntryView::new(&namespace, &entry),
+        height: height.into(),
+    })
+}
+
+/// The proof of what a key holds
+///
+/// It proves offline, to whoever has the genesis file, what the key held, or that it held nothing:
+/// `quipu proof verify`.
+#[utoipa::path(
+    get,
+    path = "/v1/proof/{namespace}/{key}",
+    operation_id = "get_proof",
+    tag = "state",
+    params(
+        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "Where"),
+        ("key" = String, Path, description = "Percent-encoded, any byte; a slash as %2F"),
+        ("at" = Option<Number>, Query, description = "As it was after this block; now if not given"),
+        ("max_age" = Option<u32>, Query, minimum = 0, maximum = 31_536_000,
+            description = "Maximum age of the certified block in seconds; a quiet network adds a block. Not with `at`"),
+    ),
+    responses(
+        (status = 200, description = "The proof", body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = 404, description = "This node does not have blocks so old"),
+        (status = 409, description = "No majority has signed it yet"),
+    ),
+)]
+pub(crate) async fn proof(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
+    let key = StateKey::new(&asked.namespace(2)?, asked.name(3, "key")?);
+    let at: Option<Height> = asked.parameter("at")?;
+    let max_age = freshness::max_age(&mut asked)?;
+    asked.end()?;
+    if let Some(max_age) = max_age {
+        if at.is_some() {
+            return Err(Problem::invalid(
+                "'max_age' applies to the latest state; omit it or 'at'",
+            ));
+        }
+        api.await_fresh_block(max_age).await?;
+    }
+    let call = Call::ProveState {
+        question: Question::Key(key),
+        at,
+        since: None,
+        limit: 1,
+        consistency: Consistency::Linearizable,
+    };
+    match api.prove(call).await? {
+        Answer::StateProof { proof } => room.raw(proof.into_vec(), []),
+        Answer::NotCertified => Err(Problem::new(NOT_CERTIFIED, "that state is not certified yet").again(100)),
+        Answer::NotFound { height } => Err(not_executed(height)),
+        _ => Err(unexpected()),
+    }
+}
+
+fn namespace_exists(api: &Api, namespace: &Namespace) -> bool {
+    let membership = api.service.members.now();
+    membership.namespaces.iter().any(|rights| rights.name == *namespace)
+}
+
+impl EntryView {
+    fn new(namespace: &impl ToString, entry: &Entry) -> Self {
+        Self {
+            namespace: namespace.to_string(),
+            key: entry.key.as_slice().into(),
+            value: entry.value.as_slice().into(),
+            version: entry.version.into(),
+        }
+    }
+}
+
+pub(crate) fn not_executed(last: Height) -> Problem {
+    Problem::invalid(format!("'at': the last block that is executed here is {last}"))
+}
+
+/// The service answers each call with its own kind of answer.
+pub(crate) fn unexpected() -> Problem {
+    Problem::new(INTERNAL, "the answer does not fit the question")
+}

@@ -1,0 +1,111 @@
+//! Loads a listener's TLS certificate chain and private key.
+
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use quipu_crypto::key_file;
+use rustls::ServerConfig;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::TlsAcceptor;
+
+use super::HttpError;
+use crate::config::http::Tls;
+
+/// Largest certificate or key file, in bytes.
+const MAX_FILE_BYTES: u64 = 1024 * 1024;
+
+/// Reads the files that `tls` names, relative to `dir`, and checks that the key belongs to the certificate.
+pub(crate) fn acceptor(dir: &Path, tls: &Tls) -> Result<TlsAcceptor, HttpError> {
+    let (certificate, key) = (dir.join(&tls.certificate), dir.join(&tls.key));
+    let failed = |path: &Path, message: String| HttpError::Tls {
+        path: path.to_owned(),
+        message,
+    };
+    let chain = read(&certificate).and_then(|bytes| parse_chain(&bytes));
+    let chain = chain.map_err(|message| failed(&certificate, message))?;
+    let secret = read(&key).and_then(|bytes| parse_key(&bytes));
+    let secret = secret.map_err(|message| failed(&key, message))?;
+    // Only a warning, because released versions accept any mode.
+    if fs::metadata(&key).is_ok_and(|file| !key_file::is_private_mode(file.mode())) {
+        tracing::warn!(path = %key.display(), "other users have access to the TLS key; run chmod 640 on it");
+    }
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .and_then(|config| config.with_no_client_auth().with_single_cert(chain, secret))
+        .map_err(|error| {
+            failed(
+                &certificate,
+                format!("cannot be used with the key {}: {error}", key.display()),
+            )
+        })?;
+    Ok(TlsAcceptor::from(Arc::new(config)))
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    let failed = |error| format!("cannot read the file: {error}");
+    // Checked first, because opening a pipe would block.
+    let metadata = fs::metadata(path).map_err(failed)?;
+    if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES {
+        return Err(format!("expected a regular file of at most {MAX_FILE_BYTES} bytes"));
+    }
+    let mut bytes = Vec::new();
+    let file = File::open(path).map_err(failed)?;
+    file.take(MAX_FILE_BYTES).read_to_end(&mut bytes).map_err(failed)?;
+    Ok(bytes)
+}
+
+/// Removes byte order marks and the white space around lines, which the PEM parser of rustls does not accept.
+fn normalise(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    let lines = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
+    lines.flat_map(|line| [line, "\n"]).collect()
+}
+
+fn parse_chain(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    match CertificateDer::pem_slice_iter(normalise(bytes).as_bytes()).collect::<Result<Vec<_>, _>>() {
+        Ok(chain) if chain.is_empty() => Err("no certificate in PEM: expected `-----BEGIN CERTIFICATE-----`".into()),
+        Ok(chain) => Ok(chain),
+        Err(error) => Err(format!("no certificate in PEM: {error}")),
+    }
+}
+
+fn parse_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+    let text = normalise(bytes);
+    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
+        if text.contains("BEGIN OPENSSH PRIVATE KEY") || text.starts_with("ssh-") {
+            "is a key in OpenSSH format; give the PEM key that the certificate was issued for".to_owned()
+        } else if text.contains("ENCRYPTED") {
+            "is encrypted; remove the passphrase with `openssl pkey -in FILE -out NEW`".to_owned()
+        } else {
+            format!("no private key in PEM: {error}")
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_cannot_be_used_is_described() {
+        for (label, expected) in [("OPENSSH", "OpenSSH format"), ("ENCRYPTED", "remove the passphrase")] {
+            let text = format!("-----BEGIN {label} PRIVATE KEY-----\nAAAA\n-----END {label} PRIVATE KEY-----\n");
+            assert!(parse_key(text.as_bytes()).unwrap_err().contains(expected));
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_bytes_around_a_certificate_change_it(before: Vec<u8>, after: Vec<u8>) {
+            let pem = b"\n\xef\xbb\xbf-----BEGIN CERTIFICATE-----\t\r\nAQID\r\n-----END CERTIFICATE-----\r\n";
+            let file = [&before[..], pem, &after].concat();
+            assert_eq!(parse_chain(&file).unwrap(), [CertificateDer::from(vec![1, 2, 3])]);
+            assert!(parse_key(&file).is_err());
+        }
+    }
+}

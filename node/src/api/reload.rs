@@ -1,0 +1,182 @@
+//! Reloads the log filter, and the TLS certificates and tokens of both HTTP listeners, while the node runs.
+//!
+//! A reload applies completely or not at all. The new certificates and tokens are checked against the addresses that
+//! the node listens on, not against those in the new file, so a reload cannot expose a listener.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use tokio_rustls::TlsAcceptor;
+
+use crate::api::http;
+use crate::api::http::HttpError;
+use crate::api::http::credentials::Credentials;
+use crate::config::http::{Settings, Tls};
+use crate::config::{self, CONFIG_FILE, ConfigError, ConfigFile, ExtraSections};
+use crate::start::Prepared;
+use crate::telemetry::logging::{LogError, LogFilter};
+
+/// Why a reload changed nothing.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReloadError {
+    /// The configuration file is invalid, or has a change that needs a restart.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// A certificate or a key cannot be used.
+    #[error(transparent)]
+    Tls(#[from] HttpError),
+    /// The log filter is invalid.
+    #[error(transparent)]
+    Log(#[from] LogError),
+}
+
+/// The credentials that a [`Reloader`] shares with the listeners. Without one, each listener loads its own.
+#[derive(Clone, Default)]
+pub(crate) struct SharedCredentials {
+    pub(crate) http: Option<Credentials>,
+    pub(crate) operations: Option<Credentials>,
+}
+
+/// Reloads the settings of one node. It works at any time, also before the listeners have started. Cheap to clone.
+#[derive(Clone)]
+pub struct Reloader(Arc<Inner>);
+
+struct Inner {
+    dir: PathBuf,
+    /// The configuration that the node started with.
+    started: (ConfigFile, ExtraSections),
+    credentials: SharedCredentials,
+    logs: LogFilter,
+    filter_override: Option<String>,
+}
+
+impl Reloader {
+    /// Makes the node that is run from `prepared` follow this reloader. `filter_override` is the log filter from the
+    /// command line, which takes precedence over the file.
+    ///
+    /// # Errors
+    /// If a certificate or a key cannot be used.
+    pub fn attach(prepared: &mut Prepared, logs: LogFilter, filter_override: Option<&str>) -> Result<Self, HttpError> {
+        let load = |settings: &Settings| Credentials::load(&prepared.dir, settings);
+        let credentials = SharedCredentials {
+            http: prepared.config.http.as_ref().map(load).transpose()?,
+            operations: prepared.config.operations.listener().as_ref().map(load).transpose()?,
+        };
+        prepared.credentials = credentials.clone();
+        Ok(Self(Arc::new(Inner {
+            dir: prepared.dir.clone(),
+            started: (prepared.config.clone(), prepared.extra.clone()),
+            credentials,
+            logs,
+            filter_override: filter_override.map(str::to_owned),
+        })))
+    }
+
+    /// Reads `node.toml` and the certificates and keys that it names, and applies them.
+    ///
+    /// # Errors
+    /// [`ReloadError`]; nothing has changed then.
+    pub fn reload(&self) -> Result<(), ReloadError> {
+        let Inner {
+            dir,
+            started,
+            credentials,
+            logs,
+            filter_override,
+        } = &*self.0;
+        let (file, extra) = config::read_all(dir)?;
+        let config = merge(&started.0, &file).map_err(|message| ConfigError::Invalid {
+            path: dir.join(CONFIG_FILE),
+            message,
+        })?;
+        let operations = config.operations.listener();
+        let mut updates = Vec::new();
+        for (settings, credentials) in [
+            (&config.http, &credentials.http),
+            (&operations, &credentials.operations),
+        ] {
+            if let (Some(settings), Some(credentials)) = (settings, credentials) {
+                let load = |tls: &Tls| http::acceptor(dir, tls);
+                let tls: Option<TlsAcceptor> = settings.tls.as_ref().map(load).transpose()?;
+                updates.push((credentials, tls, &settings.tokens));
+            }
+        }
+        // The last step that can fail.
+        logs.set(filter_override.as_ref().unwrap_or(&config.log))?;
+        for (credentials, tls, tokens) in updates {
+            credentials.replace(tls, tokens);
+        }
+        if credentials.http.as_ref().is_some_and(Credentials::refuses_everyone) {
+            tracing::warn!("[http] has no tokens left: the API refuses every caller, but a restart would open it");
+        }
+        if config != file || extra != started.1 {
+            tracing::warn!("{CONFIG_FILE} has other changes, which take effect at the next start");
+        }
+        tracing::info!("reloaded the log filter, TLS certificates and tokens");
+        Ok(())
+    }
+}
+
+/// Returns the running configuration with the reloadable settings of `file`, if that combination is allowed.
+fn merge(running: &ConfigFile, file: &ConfigFile) -> Result<ConfigFile, String> {
+    let mut merged = running.clone();
+    merged.log.clone_from(&file.log);
+    if let Some(http) = &mut merged.http {
+        let new = file.http.as_ref().ok_or("removing [http] needs a restart")?;
+        replace_tls("http", &mut http.tls, new.tls.as_ref())?;
+        http.tokens.clone_from(&new.tokens);
+        http.check()?;
+    }
+    let operations = &mut merged.operations;
+    if operations.listen.is_some() {
+        replace_tls("operations", &mut operations.tls, file.operations.tls.as_ref())?;
+        operations.tokens.clone_from(&file.operations.tokens);
+        operations.check()?;
+    }
+    Ok(merged)
+}
+
+fn replace_tls(section: &str, running: &mut Option<Tls>, new: Option<&Tls>) -> Result<(), String> {
+    if running.is_some() != new.is_some() {
+        return Err(format!("adding or removing [{section}.tls] needs a restart"));
+    }
+    *running = new.cloned();
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::http::Token;
+
+    #[test]
+    fn a_file_for_loopback_cannot_expose_a_listener_that_is_remote() {
+        let mut running = ConfigFile::new("127.0.0.1:7400".parse().unwrap());
+        let mut file = running.clone();
+        let local = Settings {
+            tls: Some(Tls {
+                certificate: "a".into(),
+                key: "b".into(),
+            }),
+            ..Settings::local(7400)
+        };
+        let tokens = vec![Token {
+            name: "one".to_owned(),
+            sha256: [0; 32],
+        }];
+        running.http = Some(Settings {
+            listen: "0.0.0.0:7400".parse().unwrap(),
+            tokens: tokens.clone(),
+            ..local.clone()
+        });
+        running.operations.listen = Some("0.0.0.0:7500".parse().unwrap());
+        assert!(merge(&running, &file).unwrap_err().contains("removing [http]"));
+        file.http = Some(local);
+        assert!(merge(&running, &file).unwrap_err().starts_with("http.listen"));
+        file.http.clone_from(&running.http);
+        assert_eq!(merge(&running, &file).as_ref(), Ok(&running));
+        file.operations.tokens = tokens;
+        assert!(merge(&running, &file).unwrap_err().starts_with("operations.tokens"));
+    }
+}

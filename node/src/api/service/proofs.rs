@@ -1,0 +1,70 @@
+//! Keeps the answers that prove something to outsiders: a transaction, or what the state has to say to a question.
+//!
+//! Invariant: what is sent fits into an answer. Leaves making the proofs to `ledger`.
+
+use quipu_client::protocol::{Answer, MEMBERSHIP_PROOF, Unavailable};
+use quipu_crypto::id::{Height, TransactionId};
+use quipu_ledger::limits::{MAX_PROOF_BYTES, MAX_RECEIPT_BYTES};
+use quipu_ledger::proof::{AssembledProof, Question};
+use quipu_ledger::receipt::{Assembled, Reach};
+use quipu_ledger::store::StoreError;
+
+use super::{ClientService, page_entries};
+
+const TOO_MANY_CHANGES: &str = "who takes part has changed too often for one proof; name a later block to trust";
+const NO_JOURNAL: &str = "this network keeps no state journal: its genesis has `state_proofs` switched off";
+const TOO_LONG_AGO: &str = "the state beside the key has changed too often since that block; ask for a later one";
+
+impl ClientService {
+    pub(super) fn prove(&self, id: TransactionId, reach: Reach) -> Result<Answer, StoreError> {
+        if id == MEMBERSHIP_PROOF {
+            return self.prove_membership(reach.since);
+        }
+        Ok(match self.store.receipt(id, reach)? {
+            Assembled::Receipt(receipt) => match receipt.encode() {
+                receipt if receipt.len() > MAX_RECEIPT_BYTES => invalid(TOO_MANY_CHANGES),
+                receipt => Answer::Proof {
+                    receipt: receipt.into(),
+                },
+            },
+            Assembled::NotCertified => Answer::NotCertified,
+            Assembled::Unknown => Answer::NotFound {
+                height: self.store.view()?.height(),
+            },
+        })
+    }
+
+    fn prove_membership(&self, since: Option<Height>) -> Result<Answer, StoreError> {
+        let proof = self.store.newest_certification(since)?;
+        Ok(match proof.as_ref().map(quipu_ledger::codec::encode) {
+            Some(proof) if proof.len() > MAX_RECEIPT_BYTES => invalid(TOO_MANY_CHANGES),
+            Some(proof) => Answer::Proof { receipt: proof.into() },
+            None => Answer::NotCertified,
+        })
+    }
+
+    pub(super) fn prove_state(
+        &self,
+        question: Question,
+        at: Option<Height>,
+        since: Option<Height>,
+        limit: u32,
+    ) -> Result<Answer, StoreError> {
+        Ok(
+            match self.store.prove_state(question, at, since, page_entries(limit))? {
+                AssembledProof::Proof(proof) => match proof.encode() {
+                    proof if proof.len() > MAX_PROOF_BYTES => invalid(TOO_MANY_CHANGES),
+                    proof => Answer::StateProof { proof: proof.into() },
+                },
+                AssembledProof::NotCertified => Answer::NotCertified,
+                AssembledProof::NotExecuted(height) => Answer::NotFound { height },
+                AssembledProof::NoJournal => invalid(NO_JOURNAL),
+                AssembledProof::TooLongAgo => invalid(TOO_LONG_AGO),
+            },
+        )
+    }
+}
+
+fn invalid(why: &str) -> Answer {
+    Answer::Unavailable(Unavailable::Invalid(why.to_owned()))
+}

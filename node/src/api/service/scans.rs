@@ -1,0 +1,65 @@
+//! Scans of the state. Those at an earlier height are answered from the key history, or from the state journal if this
+//! node lacks that part of the history.
+
+use quipu_client::protocol::{Answer, Entry, ExtendedCall};
+use quipu_crypto::id::Height;
+use quipu_ledger::proof::PastPage;
+use quipu_ledger::range::KeyRange;
+use quipu_ledger::state;
+use quipu_ledger::store::{Page, StoreError};
+use serde_bytes::ByteBuf;
+
+use super::{ClientService, MAX_PAGE_BYTES, page_entries};
+
+impl ClientService {
+    /// Like [`Self::answer`], for a call of `quipu-client/2`.
+    pub(crate) async fn answer_extended(&self, call: ExtendedCall) -> Answer {
+        if let Some(unavailable) = self.no_member() {
+            return Answer::Unavailable(unavailable);
+        }
+        let ExtendedCall::ScanRange {
+            range,
+            after,
+            at,
+            limit,
+            consistency,
+        } = call;
+        self.read(consistency, || self.scan(&range, after.as_ref(), at, limit))
+            .await
+    }
+
+    pub(super) fn scan(
+        &self,
+        range: &KeyRange,
+        after: Option<&ByteBuf>,
+        at: Option<Height>,
+        limit: u32,
+    ) -> Result<Answer, StoreError> {
+        let (store, limit) = (&self.store, page_entries(limit));
+        let after = after.map(|key| key.as_slice());
+        let view = store.view()?;
+        let executed = view.height();
+        let Some(at) = at else {
+            return Ok(entries(view.scan_range(range, after, limit, MAX_PAGE_BYTES)?, executed));
+        };
+        let missing = match store.scan_range_history(range, after, at, limit, MAX_PAGE_BYTES) {
+            Ok(Some(page)) => return Ok(entries(page, at)),
+            Ok(None) => return Ok(Answer::NotFound { height: executed }),
+            Err(missing @ StoreError::NotHere { .. }) => missing,
+            Err(error) => return Err(error),
+        };
+        // A node that joined from a snapshot has the whole journal, which can show that a range has not changed.
+        match store.scan_range_at(range, after, at, limit, MAX_PAGE_BYTES)? {
+            PastPage::Page(page) => Ok(entries(page, at)),
+            PastPage::NoJournal | PastPage::TooLongAgo => Err(missing),
+        }
+    }
+}
+
+fn entries(page: Page<state::Entry, Vec<u8>>, height: Height) -> Answer {
+    Answer::Entries {
+        entries: page.items.into_iter().map(Entry::from).collect(),
+        next: page.next.map(ByteBuf::from),
+        height,
+    }
+}

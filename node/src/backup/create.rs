@@ -1,0 +1,168 @@
+//! Keeps how a backup comes to be in its folder: room is looked for, the store copied, the copy described, and then it
+//! gets its name.
+//!
+//! Invariants: what has a name is whole; what this node has left half made is removed by its next backup; nothing else
+//! that lies there is touched, old backups least of all.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use quipu_crypto::id::TimeMs;
+use quipu_genesis::text::write_time;
+use quipu_ledger::backup::{self, BackupError, Manifest, Progress, STORE_DIR};
+use quipu_ledger::store::{Store, StoreError};
+
+use crate::storage::disk_monitor;
+use crate::storage::disk_monitor::Room;
+
+/// Bytes by which the write buffers may grow between the check for free space and the backup.
+const GROWTH_MARGIN: u64 = 128 * 1024 * 1024;
+
+/// Where the backups of a node go.
+pub(super) struct Folder {
+    pub(super) dir: PathBuf,
+    /// Bytes that must stay free.
+    pub(super) floor: u64,
+    /// Most bytes that the store has in memory only: a backup brings them to the disk.
+    pub(super) in_memory: u64,
+}
+
+/// Why there is no backup.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MakeError {
+    /// It does not fit.
+    #[error(
+        "{} has {} bytes free, the backup needs {} and {floor} must stay free: remove old backups, or set backup.dir \
+         in node.toml to another disk", dir.display(), room.free, room.needed
+    )]
+    NoRoom { dir: PathBuf, room: Room, floor: u64 },
+    #[error("{}: {source}", path.display())]
+    System { path: PathBuf, source: io::Error },
+    #[error("the store could not be copied: {0}")]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+}
+
+impl Folder {
+    /// Makes a backup of `store`, which is in use by `node`; answers with its folder.
+    pub(super) fn make(
+        &self,
+        store: &Store,
+        node: &str,
+        now: TimeMs,
+        progress: Progress<'_>,
+    ) -> Result<(PathBuf, Manifest), MakeError> {
+        let dir = fs::create_dir_all(&self.dir).and_then(|()| self.dir.canonicalize());
+        let dir = dir.map_err(failed(&self.dir))?;
+        // Nodes may share the folder, so it is named after the one that will clear it away.
+        let draft = dir.join(format!(".unfinished-{}", store.incarnation()));
+        remove(&draft)?;
+        // The configured size of the write buffers can be far more than they ever hold.
+        let buffered = store.load_now()?.buffers.saturating_add(GROWTH_MARGIN);
+        let room = disk_monitor::for_copy(store, &dir, self.in_memory.min(buffered)).map_err(failed(&dir))?;
+        if room.free < room.needed.saturating_add(self.floor) {
+            let floor = self.floor;
+            return Err(MakeError::NoRoom { dir, room, floor });
+        }
+        let made = fill(&draft, store, node, progress).and_then(|manifest| {
+            let name = format!("{}-{node}", write_time(now).replace(':', "-"));
+            let named = dir.join(name);
+            let publish = || {
+                fs::rename(&draft, &named)?;
+                File::open(&dir)?.sync_all()
+            };
+            publish().map_err(failed(&named))?;
+            Ok((named, manifest))
+        });
+        made.inspect_err(|_| {
+            // What it took is free again; where even that fails, the next backup tries.
+            let _left_for_the_next = remove(&draft);
+        })
+    }
+}
+
+fn fill(draft: &Path, store: &Store, node: &str, progress: Progress<'_>) -> Result<Manifest, MakeError> {
+    fs::create_dir(draft).map_err(failed(draft))?;
+    store.checkpoint(&draft.join(STORE_DIR))?;
+    Ok(backup::seal(draft, node, progress)?)
+}
+
+/// Removes a folder, where there is one.
+fn remove(dir: &Path) -> Result<(), MakeError> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(failed(dir)),
+    }
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> MakeError + use<> {
+    let path = path.to_owned();
+    move |source| MakeError::System { path, source }
+}
+
+#[cfg(test)]
+#[allow(clippy::arithmetic_side_effects)] // an overflow is a failed test
+mod tests {
+    use quipu_crypto::id::Incarnation;
+    use quipu_crypto::key::SecretKey;
+    use quipu_genesis::{NodeFile, ceremony, development};
+
+    use super::*;
+
+    const INCARNATION: Incarnation = Incarnation([7; 16]);
+
+    fn store(dir: &Path) -> Store {
+        let key = |number| SecretKey::from_seed([number; 32]);
+        let node = NodeFile {
+            name: "node1".to_owned(),
+            key: key(1).public(),
+            incarnation: INCARNATION,
+            address: "127.0.0.1:7001".to_owned(),
+        };
+        let now = TimeMs(1_800_000_000_000);
+        let document = development::genesis("test", now, &[node], &key(2), key(3).public()).unwrap();
+        let genesis = ceremony::require_complete(&document).unwrap();
+        Store::create(dir, genesis.network_id(), &genesis.block(), INCARNATION).unwrap()
+    }
+
+    #[test]
+    fn without_room_there_is_none_and_what_was_left_half_made_is_gone_all_the_same() {
+        let home = tempfile::tempdir().unwrap();
+        let store = store(&home.path().join("data"));
+        let mut folder = Folder {
+            dir: home.path().join("a/b"),
+            floor: u64::MAX,
+            in_memory: 1,
+        };
+        let left = folder.dir.join(format!(".unfinished-{INCARNATION}"));
+        fs::create_dir_all(left.join(STORE_DIR)).unwrap();
+        let make = |folder: &Folder, time| folder.make(&store, "node1", TimeMs(time), &mut |_, _| ());
+        let refused = make(&folder, 0).unwrap_err();
+        assert!(matches!(refused, MakeError::NoRoom { .. }), "{refused}");
+        assert!(refused.to_string().contains("remove old backups"), "{refused}");
+        assert_eq!(fs::read_dir(&folder.dir).unwrap().count(), 0);
+
+        folder.floor = 0;
+        let (named, manifest) = make(&folder, 0).unwrap();
+        assert!(named.ends_with("1970-01-01T00-00-00Z-node1"), "{}", named.display());
+        assert_eq!(Manifest::read(&named).unwrap(), manifest);
+        // The name is taken: the old one stays as it is, and the new one leaves nothing.
+        assert!(make(&folder, 0).is_err());
+        assert_eq!(Manifest::read(&named).unwrap(), manifest);
+        assert_eq!(fs::read_dir(&folder.dir).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn on_another_file_system_there_must_be_room_for_every_file() {
+        let home = tempfile::tempdir().unwrap();
+        let store = store(&home.path().join("data"));
+        let here = disk_monitor::for_copy(&store, home.path(), 5).unwrap();
+        assert_eq!(here.needed, 5);
+        let elsewhere = disk_monitor::for_copy(&store, Path::new("/proc"), 5).unwrap();
+        let files = fs::read_dir(store.dir()).unwrap();
+        let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+        assert_eq!(elsewhere.needed, bytes + 5);
+    }
+}

@@ -1,0 +1,123 @@
+//! Keeps `recover`: what an operator sees and does when the quorum of a network is lost for good.
+//!
+//! Invariant: without `--signed` nothing is changed; what is lost is said before anybody signs, and after.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use quipu_client::change_request::RequestFile;
+use quipu_ledger::recovery::SignedRecovery;
+use quipu_node::start;
+use quipu_node::start::force_recover::{Other, Survivor};
+
+use super::say;
+
+#[derive(Args, Debug)]
+pub(super) struct Recover {
+    /// Directory of the node whose chain the network will continue from; the node must be stopped
+    #[arg(long)]
+    dir: PathBuf,
+    /// Write the recovery request to this new file, for the organisations to sign with `quipu request sign`
+    #[arg(long, value_name = "FILE", conflicts_with = "signed")]
+    request: Option<PathBuf>,
+    /// Another surviving node to keep; it receives this node's chain and starts as a learner (non-voting). Can be
+    /// repeated
+    #[arg(long, value_name = "NAME", requires = "request")]
+    keep: Vec<String>,
+    /// Number of hours for which the request is valid
+    #[arg(long, value_name = "N", default_value_t = 72, requires = "request")]
+    hours: u32,
+    /// Perform the recovery with this request file, signed by the organisations
+    #[arg(long, value_name = "FILE")]
+    signed: Option<PathBuf>,
+    /// Passphrase of the node's key, if the key is encrypted
+    #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
+    passphrase: Option<String>,
+}
+
+impl Recover {
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        let prepared = start::prepare(&self.dir, self.passphrase.as_deref())?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .context("the runtime could not be started")?;
+        let survivor = runtime.block_on(Survivor::find(&prepared))?;
+        if let Some(file) = &self.signed {
+            let request = RequestFile::<SignedRecovery>::read(file)?;
+            return self.go_on(survivor, request.signed);
+        }
+        say(&stand(&survivor))?;
+        let Some(file) = &self.request else { return Ok(()) };
+        let valid = Duration::from_secs(u64::from(self.hours).saturating_mul(3600));
+        let request = survivor.request(&self.keep, valid)?;
+        request.create(file, &[])?;
+        let need = survivor.tip.membership().parameters.approvals;
+        say(&format!(
+            "\n{file} says so to the organisations; {need} of them must sign it: `quipu request sign {file}`\n\
+             Then: quipu-node recover --dir {} --signed {file}",
+            self.dir.display(),
+            file = file.display(),
+        ))
+    }
+
+    fn go_on(&self, survivor: Survivor, request: SignedRecovery) -> anyhow::Result<()> {
+        let certificates = survivor.tip.membership().parameters.certificates;
+        let recovered = survivor.go_on(request)?;
+        say(&format!(
+            "recovered in block {}: {} decides alone from there on, as {} decided\n\
+             Now `quipu-node run --dir {}`; {}",
+            recovered.height,
+            recovered.survivor,
+            recovered.organisations.join(", "),
+            self.dir.display(),
+            future(certificates),
+        ))
+    }
+}
+
+/// What can become of a network that goes on from one node. Who votes changes under certificates, or not at all.
+const fn future(certificates: bool) -> &'static str {
+    if certificates {
+        "then add nodes, and give them a vote."
+    } else {
+        "this node stays the only one with a vote, for this network makes no certificates. To have several again, \
+         found a new network, and write into it what this one holds."
+    }
+}
+
+/// Where the node stands, and what going on from it costs.
+fn stand(survivor: &Survivor) -> String {
+    let (tip, certified) = (survivor.tip.id(), survivor.certified());
+    let mut text = format!(
+        "{}\tends with block {} of term {}, {}",
+        survivor.node.name, tip.height, tip.term, tip.hash
+    );
+    for Other { node, status } in &survivor.others {
+        text.push_str(&match status.as_ref().map(|status| status.tip) {
+            Some(tip) => format!(
+                "\n{}\tanswers, ends with block {} of term {}",
+                node.name, tip.height, tip.term
+            ),
+            None => format!("\n{}\tdoes not answer", node.name),
+        });
+    }
+    if let Some(lost) = survivor.lost {
+        text.push_str(&format!(
+            "\n\nThis copy is not whole: the node had stored block {} of term {} once. Look for a better one first.",
+            lost.height, lost.term
+        ));
+    }
+    text.push_str(&format!(
+        "\n\nUp to block {certified} a majority is known to have had this chain. What was committed above block {} is \
+         lost if the network goes on from here.\nOf all nodes that are left, choose the one whose last block has the \
+         highest term, and of these the highest block.",
+        tip.height
+    ));
+    if !survivor.tip.membership().parameters.certificates {
+        text.push_str(&format!("\nIf the network goes on from here, {}", future(false)));
+    }
+    text
+}

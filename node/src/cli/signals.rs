@@ -1,0 +1,44 @@
+//! The signals of a running node: SIGTERM and SIGINT stop it, and SIGHUP reloads its settings.
+
+use anyhow::Context as _;
+use quipu_node::api::reload::Reloader;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// Ignores SIGHUP until a handler is installed, and SIGXFSZ, which a log file causes when it reaches `ulimit -f`.
+///
+/// A signal that is ignored stays ignored across `exec`, whereas a handler is reset to the default action.
+#[expect(unsafe_code, reason = "neither the standard library nor rustix can ignore a signal")]
+pub(super) fn ignore_harmless() {
+    for number in [libc::SIGHUP, libc::SIGXFSZ] {
+        // SAFETY: both signals may be ignored, and `SIG_IGN` runs no code of ours.
+        unsafe { libc::signal(number, libc::SIG_IGN) };
+    }
+}
+
+/// Starts to record SIGHUP.
+pub(super) fn hangups() -> anyhow::Result<Signal> {
+    signal(SignalKind::hangup()).context("cannot handle SIGHUP")
+}
+
+/// Reloads after each SIGHUP. Signals that arrive during a reload cause one more.
+pub(super) async fn reload_on(mut hangups: Signal, reloader: Reloader) {
+    while hangups.recv().await.is_some() {
+        let reloader = reloader.clone();
+        // It reads files, which must not hold up the threads that move packets.
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || reloader.reload()).await {
+            tracing::error!(%error, "reload failed; the previous settings stay in force");
+        }
+    }
+}
+
+/// Resolves at the first SIGTERM or SIGINT.
+pub(super) fn stop() -> anyhow::Result<impl Future<Output = ()>> {
+    let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
+}

@@ -1,0 +1,79 @@
+//! Keeps the section `[operations]` of `node.toml`.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::config::http::{Settings, Tls, Token};
+
+/// The HTTP endpoints for operators: liveness, readiness, metrics and the log filter. They expose nothing secret and
+/// can be read without a token. Changing the log filter requires a token, unless the request comes from the node's own
+/// machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Operations {
+    /// TCP address to listen on, such as `127.0.0.1:7500`. The endpoints are disabled if this is omitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listen: Option<SocketAddr>,
+    /// Certificate and key for TLS; none for plain HTTP.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<Tls>,
+    /// Who may change the log filter from another machine.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tokens: Vec<Token>,
+}
+
+impl Operations {
+    /// As a listener takes it; none where nobody can ask.
+    pub(crate) fn listener(&self) -> Option<Settings> {
+        Some(Settings {
+            listen: self.listen?,
+            tls: self.tls.clone(),
+            tokens: self.tokens.clone(),
+            ..Settings::local(0)
+        })
+    }
+
+    /// What is wrong with it, where something is: the field, and what to give instead.
+    ///
+    /// # Errors
+    /// The finding, in words.
+    pub fn check(&self) -> Result<(), String> {
+        let reached = self.listen.filter(|listen| !listen.ip().to_canonical().is_loopback());
+        match reached {
+            Some(listen) if self.tls.is_none() && !self.tokens.is_empty() => Err(format!(
+                "operations.tokens: {listen} can be reached from other machines, and without TLS others would read the \
+                 token on its way; give a certificate ([operations.tls]), or no tokens"
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_does_not_travel_where_others_can_read_it() {
+        let with = |listen: &str, tls: bool, tokens: usize| {
+            let token = Token {
+                name: "one".to_owned(),
+                sha256: [0; 32],
+            };
+            let tls = tls.then(|| Tls {
+                certificate: "a".into(),
+                key: "b".into(),
+            });
+            let config = Operations {
+                listen: Some(listen.parse().unwrap()),
+                tls,
+                tokens: vec![token; tokens],
+            };
+            config.check().is_ok()
+        };
+        assert!(with("127.0.0.1:7500", false, 1) && with("0.0.0.0:7500", false, 0) && with("0.0.0.0:7500", true, 1));
+        assert!(!with("0.0.0.0:7500", false, 1));
+        assert_eq!(Operations::default().check(), Ok(()));
+    }
+}

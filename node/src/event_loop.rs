@@ -1,0 +1,465 @@
+//! Performs everything and decides nothing: the loop that owns the replica, feeds it what happened and does what it
+//! asks.
+//!
+//! Invariant: what waits behind the `gate` for a write leaves as soon as that write is reported durable, before the
+//! replica hears of it. Leaves every decision to `replica`.
+
+pub mod durability_barrier;
+mod misbehaviour;
+pub mod peer_inbound;
+mod status;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use crossbeam_channel::Sender;
+use quipu_client::protocol::{Answer, Rejection, Unavailable};
+use quipu_consensus::engine::Role;
+use quipu_consensus::input::{PersistSeq, SessionId};
+use quipu_consensus::output::{Class, LogOperation};
+use quipu_crypto::id::{Slot, Term, TransactionId};
+use quipu_ledger::membership::Membership;
+use quipu_ledger::store::Store;
+use tokio::sync::oneshot;
+
+use crate::clock::{self, SystemEntropy, Ticks};
+use crate::event_loop::durability_barrier::Gate;
+use crate::evidence::equivocation::Suspicion;
+use crate::inbox::Mail;
+pub use crate::inbox::{Inbox, RunEvent};
+use crate::limits::{ADMIT_AGAIN_MS, SUBMIT_WAIT, TICK_MS};
+use crate::membership::{Place, Roll, Standing};
+use crate::mempool::admission;
+use crate::mempool::admission::Admitted;
+use crate::mempool::ingress::Bringer;
+use crate::network::Peers;
+use crate::network::backlog::SAMPLE_INTERVAL;
+use crate::protocol::block::ChainBlock;
+use crate::protocol::responder::Reply;
+use crate::queue::drop_oldest::Youngest;
+use crate::replica::{Action, Event, Moment, Origin, Replica, Ticket};
+use crate::storage::corruption::Damages;
+use crate::storage::executor::{Execution, Fetch};
+use crate::storage::log_writer::{Task, Write};
+use crate::telemetry::latency::Stages;
+use crate::telemetry::status::SharedStatus;
+use crate::telemetry::timestamps::Passage;
+use crate::validation::{ChainNews, Known};
+
+/// Where the loop sends what is to be done.
+pub struct Hands {
+    /// To the log writer.
+    pub log: mpsc::Sender<Task>,
+    /// To the executor.
+    pub executor: mpsc::Sender<Execution>,
+    /// To the reader of old blocks.
+    pub fetcher: mpsc::Sender<Fetch>,
+    /// To the inspector: where the chain here stands.
+    pub inspector: Youngest<ChainNews>,
+    /// To the peers.
+    pub peers: Peers,
+    /// To those who must know who takes part.
+    pub roll: Roll,
+    /// Index of executed transactions.
+    pub store: Store,
+    /// What was found damaged, and repaired.
+    pub damages: Damages,
+    /// To whoever keeps evidence.
+    pub suspicions: Sender<Suspicion>,
+    /// What others see.
+    pub status: Arc<SharedStatus>,
+    /// Where times are counted.
+    pub stages: Arc<Stages>,
+}
+
+/// A message on its way out.
+struct Leaving {
+    to: Slot,
+    session: SessionId,
+    class: Class,
+    frame: Bytes,
+}
+
+/// The loop.
+pub struct Runner {
+    replica: Replica,
+    hands: Hands,
+    ticks: Ticks,
+    gate: Gate<Leaving>,
+    passage: Passage,
+    /// When the turn of the loop began.
+    turn: Instant,
+    /// When transactions were last let in.
+    took: Instant,
+    /// When the links were last checked for a backlog.
+    sampled: Instant,
+    next_ticket: u64,
+    /// Who waits for a transaction or for the begin of a change, the oldest first.
+    submitters: BTreeMap<Ticket, Reply>,
+    readers: HashMap<Ticket, oneshot::Sender<bool>>,
+    stop: Option<Stopping>,
+    /// Whether it must begin again, with another key.
+    begins_again: bool,
+    /// Role, term and leader as last told to the log.
+    told: Option<(Role, Term, Option<Slot>)>,
+    /// Whether the clock was wrong, as last told to the log.
+    clock_wrong: bool,
+}
+
+/// A stop under way.
+struct Stopping {
+    until: u64,
+    reason: Result<Ended, String>,
+}
+
+/// How a node ended that did not break.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ended {
+    /// It was told to.
+    Stopped,
+    /// It is to be started again at once: the network knows it by its next key.
+    BeginsAgain,
+}
+
+/// How long a stopping leader waits for another to take over, ms.
+const HANDOVER_MS: u64 = 1_500;
+
+impl Runner {
+    /// A loop around `replica`.
+    #[must_use]
+    pub fn new(replica: Replica, ticks: Ticks, hands: Hands) -> Self {
+        Self {
+            replica,
+            ticks,
+            gate: Gate::default(),
+            passage: Passage::new(Arc::clone(&hands.stages)),
+            turn: Instant::now(),
+            took: Instant::now(),
+            sampled: Instant::now(),
+            hands,
+            next_ticket: 0,
+            submitters: BTreeMap::new(),
+            readers: HashMap::new(),
+            stop: None,
+            begins_again: false,
+            told: None,
+            clock_wrong: false,
+        }
+    }
+
+    /// Runs until the node stops.
+    ///
+    /// # Errors
+    /// What broke, where it did not stop by request.
+    pub fn run(mut self, inbox: &Inbox) -> Result<Ended, String> {
+        let mut ticked = self.ticks.now();
+        loop {
+            let mail = inbox.wait(self.ticks.until(ticked, TICK_MS), self.takes_transactions());
+            let Mail { events, admitted } = mail.ok_or("every other part of the node is gone")?;
+            self.turn = Instant::now();
+            let mut actions = Vec::new();
+            let mut taken = u64::try_from(events.len()).unwrap_or(u64::MAX);
+            events.into_iter().for_each(|event| self.take(event, &mut actions));
+            if let Some(admitted) = admitted {
+                self.took = self.turn;
+                taken = taken.saturating_add(self.submit(admitted, &mut actions));
+            }
+            let now = self.ticks.now();
+            if now.0.saturating_sub(ticked.0) >= TICK_MS {
+                ticked = now;
+                self.sample_links();
+                self.tell(Event::Tick, &mut actions);
+                self.hands.roll.tick();
+                if std::mem::take(&mut self.begins_again) {
+                    self.leave(Ended::BeginsAgain, &mut actions);
+                }
+                self.answer_patience();
+                self.show();
+            }
+            let mut entropy = SystemEntropy;
+            let mut moment = Moment {
+                now,
+                wall: clock::wall(),
+                entropy: &mut entropy,
+            };
+            self.replica.flow(&mut moment, &mut actions);
+            actions.drain(..).for_each(|action| self.perform(action));
+            self.replica.sign(&mut actions);
+            actions.into_iter().for_each(|action| self.perform(action));
+            self.hands.stages.replica.served(self.turn, taken);
+            if let Some(reason) = self.ended(now.0) {
+                return reason;
+            }
+        }
+    }
+
+    /// Tells the replica which peers have not answered only because their link is slow.
+    fn sample_links(&mut self) {
+        if self.turn.saturating_duration_since(self.sampled) >= SAMPLE_INTERVAL {
+            self.sampled = self.turn;
+            for peer in self.hands.peers.busy(self.turn) {
+                self.replica.link_is_busy(self.ticks.now(), peer);
+            }
+        }
+    }
+
+    /// While the replica has room; now and then where it gets no further, so that whoever waits hears how it stands.
+    fn takes_transactions(&self) -> bool {
+        self.replica.has_room() || self.took.elapsed() >= Duration::from_millis(ADMIT_AGAIN_MS)
+    }
+
+    fn tell(&mut self, event: Event, actions: &mut Vec<Action>) {
+        let mut entropy = SystemEntropy;
+        let mut moment = Moment {
+            now: self.ticks.now(),
+            wall: clock::wall(),
+            entropy: &mut entropy,
+        };
+        self.replica.handle(&mut moment, event, actions);
+    }
+
+    fn take(&mut self, event: RunEvent, actions: &mut Vec<Action>) {
+        match event {
+            RunEvent::Replica(event) => {
+                if let Event::Engine { message, .. } = &event {
+                    self.passage.heard(message, self.turn);
+                }
+                if let Event::Persisted { seq } = &event {
+                    self.passage.persisted(*seq, self.turn);
+                    self.gate
+                        .open(*seq)
+                        .for_each(|leaving| send(&self.hands.peers, leaving));
+                }
+                self.tell(event, actions);
+            }
+            RunEvent::Executed { block, since } => {
+                let count = u64::try_from(block.results.len()).unwrap_or(u64::MAX);
+                self.hands.stages.answer.queue.record(self.waited(since), count);
+                self.tell(Event::Executed(block), actions);
+            }
+            RunEvent::Read(answer) => {
+                let ticket = self.ticket();
+                self.readers.insert(ticket, answer);
+                self.tell(Event::Read { ticket }, actions);
+            }
+            RunEvent::Change { request, reply } => {
+                let ticket = self.ticket();
+                self.submitters.insert(ticket, reply);
+                self.tell(Event::Change { ticket, request }, actions);
+            }
+            RunEvent::Suspicion(suspicion) => self.suspect(suspicion),
+            // Behind what the replica has said before: the first reason is the cause.
+            RunEvent::Broken(reason) => actions.push(Action::Halt(reason)),
+            RunEvent::Stop(end) => self.leave(end, actions),
+        }
+    }
+
+    /// Stops, after a leader has handed over.
+    fn leave(&mut self, end: Ended, actions: &mut Vec<Action>) {
+        let until = self.ticks.now().0.saturating_add(HANDOVER_MS);
+        let reason = Ok(end);
+        self.stop.get_or_insert(Stopping { until, reason });
+        self.tell(Event::Stop, actions);
+    }
+
+    /// Takes a batch of verified transactions; answers with how many.
+    fn submit(&mut self, admitted: Admitted, actions: &mut Vec<Action>) -> u64 {
+        let Admitted { transactions, since } = admitted;
+        let count = u64::try_from(transactions.len()).unwrap_or(u64::MAX);
+        self.hands.stages.replica.queue.record(self.waited(since), count);
+        let leads = self.replica.leads();
+        for (transaction, bringer) in transactions {
+            if leads {
+                self.passage.submitted(transaction.id(), self.turn);
+            }
+            let origin = match bringer {
+                Bringer::Client { key, reply } => {
+                    let ticket = self.ticket();
+                    self.submitters.insert(ticket, reply);
+                    Origin::Client { key, ticket }
+                }
+                Bringer::Peer { slot, session } => Origin::Peer { slot, session },
+            };
+            self.tell(Event::Submit { origin, transaction }, actions);
+        }
+        count
+    }
+
+    fn waited(&self, since: Instant) -> Duration {
+        self.turn.saturating_duration_since(since)
+    }
+
+    fn ticket(&mut self) -> Ticket {
+        self.next_ticket = self.next_ticket.wrapping_add(1);
+        Ticket(self.next_ticket)
+    }
+
+    fn perform(&mut self, action: Action) {
+        match action {
+            Action::Persist { seq, operations, sync } => self.persist(seq, operations, sync),
+            Action::Send {
+                to,
+                session,
+                class,
+                frame,
+                after,
+            } => {
+                let leaving = Leaving {
+                    to,
+                    session,
+                    class,
+                    frame,
+                };
+                if let Some(leaving) = self.gate.pass(after, leaving) {
+                    send(&self.hands.peers, leaving);
+                }
+            }
+            Action::Recall(end) => self.hands.inspector.push(ChainNews::Meets(end)),
+            Action::Execute { height, block } => {
+                let since = Instant::now();
+                self.passage.committed(height, since);
+                self.hand(|hands| hands.executor.send(Execution { height, block, since }).is_ok());
+            }
+            Action::Fetch {
+                fetch,
+                first,
+                last,
+                max_bytes,
+            } => {
+                let wanted = Fetch {
+                    fetch,
+                    first,
+                    last,
+                    max_bytes,
+                };
+                self.hand(|hands| hands.fetcher.send(wanted).is_ok());
+            }
+            Action::Answer { ticket, receipt } => self.answer(ticket, Answer::Executed(receipt)),
+            Action::AnswerFromIndex { ticket, id } => self.answer(ticket, self.find(id)),
+            Action::Reject { ticket, rejection } => self.reject(ticket, rejection),
+            Action::Changed { ticket, outcome } => {
+                let answer = outcome.map_or_else(Answer::Refused, |begun| Answer::Changing { begun });
+                self.answer(ticket, answer);
+            }
+            Action::Members { committed, next } => self.members_changed(committed, next),
+            Action::ReadNow { ticket, confirmed } => {
+                if let Some(reader) = self.readers.remove(&ticket) {
+                    let _gone = reader.send(confirmed);
+                }
+            }
+            Action::Certify(certificate) => {
+                self.hands.status.set_certified(certificate.height);
+                self.hand(|hands| hands.log.send(Task::Certify(certificate)).is_ok());
+            }
+            Action::Evidence(evidence) => Self::told_of_two_blocks(&evidence),
+            Action::Distrusted { leader, said } => self.distrusted(leader, said),
+            Action::Contradicted(found) => self.halt(found.keep(&self.hands.store)),
+            Action::Diverged(found) => self.halt(found.keep(&self.hands.store)),
+            Action::Halt(reason) => self.halt(reason),
+        }
+    }
+
+    fn members_changed(&mut self, committed: Standing, next: Option<Arc<Membership>>) {
+        tracing::info!(height = %committed.height, pending = next.is_some(), "membership");
+        match self.hands.roll.change(committed, next) {
+            Place::Kept => {}
+            Place::OtherKey => {
+                tracing::info!("the network knows this node by its next key: it begins again with that");
+                self.begins_again = true;
+            }
+            Place::Gone => tracing::warn!("this node is no member any more: it can be stopped for good"),
+        }
+    }
+
+    fn persist(&mut self, seq: PersistSeq, operations: Vec<LogOperation<ChainBlock>>, sync: bool) {
+        for operation in &operations {
+            if let LogOperation::Append(blocks) = operation {
+                let known = blocks.iter().filter_map(Known::of);
+                known.for_each(|known| self.hands.inspector.push(ChainNews::Ends(known)));
+            }
+        }
+        let write = Write {
+            seq,
+            transactions: self.passage.appended(seq, &operations, self.replica.leads()),
+            operations,
+            sync,
+            since: Instant::now(),
+        };
+        self.hand(|hands| hands.log.send(Task::Write(write)).is_ok());
+    }
+
+    /// What the index has of a transaction.
+    fn find(&self, id: TransactionId) -> Answer {
+        match admission::find(&self.hands.store, id) {
+            Ok(Some(receipt)) => Answer::Executed(receipt),
+            Ok(None) => Answer::Pending,
+            Err(error) => Answer::Unavailable(Unavailable::Store(error.to_string())),
+        }
+    }
+
+    fn answer(&mut self, ticket: Ticket, answer: Answer) {
+        if let Some(reply) = self.submitters.remove(&ticket) {
+            if matches!(answer, Answer::Executed(_)) {
+                self.hands.stages.node.service.record(reply.age(), 1);
+            }
+            reply.give(answer);
+        }
+    }
+
+    /// Whoever has waited for too long hears that nothing is known yet. Tickets are given in order of time.
+    fn answer_patience(&mut self) {
+        while let Some(oldest) = self.submitters.first_entry()
+            && oldest.get().age() >= SUBMIT_WAIT
+        {
+            oldest.remove().give(Answer::Pending);
+        }
+    }
+
+    fn reject(&mut self, ticket: Ticket, rejection: Rejection) {
+        self.answer(ticket, Answer::Rejected(rejection));
+    }
+
+    /// Gives work to another thread; one that is gone has said why.
+    fn hand(&mut self, give: impl FnOnce(&Hands) -> bool) {
+        if !give(&self.hands) {
+            self.halt("a part of the node is gone".to_owned());
+        }
+    }
+
+    /// The first reason is the cause: what breaks after it breaks because of it.
+    fn halt(&mut self, reason: String) {
+        if matches!(self.stop, Some(Stopping { reason: Err(_), .. })) {
+            tracing::debug!(reason, "this broke too");
+            return;
+        }
+        tracing::error!(reason, "the node halts");
+        self.stop = Some(Stopping {
+            until: 0,
+            reason: Err(reason),
+        });
+    }
+
+    /// Whether it is time to end: at once when broken, otherwise when another leads or nobody took over in time.
+    fn ended(&mut self, now: u64) -> Option<Result<Ended, String>> {
+        let leads = self.replica.hands_over();
+        let due = self
+            .stop
+            .as_ref()
+            .is_some_and(|stop| stop.reason.is_err() || !leads || now >= stop.until);
+        due.then(|| self.stop.take().map_or(Ok(Ended::Stopped), |stop| stop.reason))
+    }
+}
+
+fn send(peers: &Peers, leaving: Leaving) {
+    let Leaving {
+        to,
+        session,
+        class,
+        frame,
+    } = leaving;
+    if !peers.send(to, session, class, frame) {
+        tracing::trace!(%to, "a message was dropped: the session is gone or its queue is full");
+    }
+}

@@ -1,0 +1,64 @@
+//! Keeps what the loop tells others of where the node stands: the log where something changes, whoever asks always.
+
+use std::sync::atomic::Ordering;
+
+use quipu_consensus::engine::Role;
+
+use super::Runner;
+use crate::telemetry::status::role;
+
+impl Runner {
+    /// Shows the replica's status to the others.
+    pub(super) fn show(&mut self) {
+        let status = self.replica.status();
+        let standing = (status.role, status.term, status.leader);
+        self.hands.status.turn();
+        if self.told != Some(standing) {
+            if self.told.is_some_and(|(_, _, leader)| leader != status.leader) {
+                self.hands.status.count_leader_change();
+            }
+            self.told = Some(standing);
+            let leader = status
+                .leader
+                .map_or_else(|| "none".to_owned(), |leader| leader.to_string());
+            tracing::info!(role = role(status.role), term = %status.term, leader, tip = %status.tip, "role");
+        }
+        self.hands.status.set_time(self.replica.time(self.ticks.now()));
+        let clock = self.replica.clock();
+        if clock.wrong != self.clock_wrong {
+            self.clock_wrong = clock.wrong;
+            let ahead_ms = clock.ahead_ms;
+            if clock.wrong {
+                tracing::error!(
+                    ahead_ms,
+                    "the clock is too far from the peers': this node must not lead"
+                );
+            } else {
+                tracing::info!(ahead_ms, "the clock agrees with the peers' again");
+            }
+        }
+        let executed = self.replica.executed();
+        let waiting = u64::try_from(self.replica.waiting()).unwrap_or(u64::MAX);
+        let certified = self.replica.certified();
+        let tally = self.hands.damages.tally();
+        self.hands.status.set(|node| {
+            node.role = self.hands.roll.role(status.role).to_owned();
+            node.term = status.term;
+            node.leader = status.leader;
+            node.tip = status.tip;
+            node.commit = status.commit.height;
+            node.certified = certified;
+            node.executed = executed;
+            node.waiting = waiting;
+            node.clock = clock;
+            node.disk.lost = node
+                .disk
+                .lost
+                .filter(|_| status.role == Role::Waiting || status.role == Role::Recovering);
+            node.disk.damaged = tally.damaged.load(Ordering::Relaxed);
+            node.disk.repaired = tally.repaired.load(Ordering::Relaxed);
+            node.disk.scrubbed = tally.scrubbed.load(Ordering::Relaxed);
+            node.disk.passed = tally.passed();
+        });
+    }
+}

@@ -1,0 +1,5 @@
+//! HEADER
+
+pub mod admission;
+pub mod ingress;
+pub mod pool;

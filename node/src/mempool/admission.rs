@@ -1,0 +1,320 @@
+//! Keeps admission: what is refused at the door, and the verification of signatures in batches. One thread.
+//!
+//! The checks run in a fixed order: size, network, known id, expiry, rights, signature. See `docs/architecture.md`,
+//! "The path of a transaction".
+//! Invariant: only a `VerifiedTransaction` goes on. Rights are decided at execution; here they are early advice.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use crossbeam_channel::Sender;
+use quipu_client::protocol::{Answer, Receipt, Rejection, Unavailable};
+use quipu_crypto::id::{Height, NetworkId, TimeMs, TransactionId};
+use quipu_ledger::codec::DecodeError;
+use quipu_ledger::execute::{self, Remembered};
+use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
+use quipu_ledger::membership::Membership;
+use quipu_ledger::result::Reason;
+use quipu_ledger::store::{Store, StoreError};
+use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
+
+use crate::membership::Members;
+use crate::mempool::ingress::{Admission, Bringer, Inside};
+use crate::telemetry::latency::Stages;
+use crate::telemetry::status::SharedStatus;
+use crate::validation::signature_cache::VerifiedMemory;
+
+/// Transactions that were let in together.
+#[derive(Debug)]
+pub struct Admitted {
+    /// Each with whoever brings it.
+    pub transactions: Vec<(VerifiedTransaction, Bringer)>,
+    /// When.
+    pub since: Instant,
+}
+
+/// Decides who may come in.
+pub struct Admitter {
+    /// Index of executed transactions.
+    pub store: Store,
+    /// Who may send.
+    pub members: Members,
+    /// Time of the last executed block, among others.
+    pub status: Arc<SharedStatus>,
+    /// Where verdicts are remembered.
+    pub verified: Arc<VerifiedMemory>,
+    /// Where admitted ones go. It takes few batches, and none while the replica has enough: then the door fills.
+    pub admitted: Sender<Admitted>,
+    /// Where times are counted.
+    pub stages: Arc<Stages>,
+}
+
+impl Admitter {
+    /// Serves the queue until its senders are gone.
+    pub fn run(&self, inside: &Inside) {
+        while self.serve(inside) {}
+    }
+
+    /// Waits for a batch and lets it in; `false` once no more can come, or nobody takes what is admitted.
+    pub fn serve(&self, inside: &Inside) -> bool {
+        let Some(batch) = inside.batch() else {
+            return false;
+        };
+        let begun = Instant::now();
+        let count = u64::try_from(batch.len()).unwrap_or(u64::MAX);
+        for admission in &batch {
+            let waited = begun.saturating_duration_since(admission.since);
+            self.stages.admission.queue.record(waited, 1);
+        }
+        let transactions = self.admit(batch, inside);
+        self.stages.admission.served(begun, count);
+        // From here on they wait for the replica, and that is counted there.
+        let since = Instant::now();
+        transactions.is_empty() || self.admitted.send(Admitted { transactions, since }).is_ok()
+    }
+
+    /// Checks a batch: answers those that are refused, and gives the others.
+    fn admit(&self, batch: Vec<Admission>, inside: &Inside) -> Vec<(VerifiedTransaction, Bringer)> {
+        let (transactions, waiting) = self.check_all(batch);
+        let verdicts = self.verified.verify_all(transactions);
+        let mut transactions = Vec::with_capacity(verdicts.len());
+        for (verdict, bringer) in verdicts.into_iter().zip(waiting) {
+            match verdict {
+                Ok(transaction) => transactions.push((transaction, bringer)),
+                Err(_) => {
+                    if let Bringer::Peer { slot, .. } = bringer {
+                        inside.disbelieve(slot);
+                    }
+                    bringer.reply(Answer::Rejected(Rejection::BadSignature));
+                }
+            }
+        }
+        transactions
+    }
+
+    /// All checks but the signature: answers those that fail one, and gives the others with whoever brings them.
+    fn check_all(&self, batch: Vec<Admission>) -> (Vec<SignedTransaction>, Vec<Bringer>) {
+        let rules = Rules {
+            network: self.store.network(),
+            membership: &self.members.now(),
+            now: self.status.time().max(self.status.executed_time()),
+        };
+        let read = |Admission { bytes, bringer, .. }| unless_refused(rules.read(bytes), bringer);
+        let read: Vec<_> = batch.into_iter().filter_map(read).collect();
+        let ids: Vec<_> = read
+            .iter()
+            .map(|(transaction, _)| Remembered::of(transaction))
+            .collect();
+        // Where that fails, each is looked for by itself: only those hear of the damage whom it concerns.
+        let executed = self.store.were_executed(&ids).unwrap_or_else(|_| vec![true; ids.len()]);
+        let check =
+            |((transaction, bringer), executed)| unless_refused(self.check(&rules, transaction, executed), bringer);
+        read.into_iter().zip(executed).filter_map(check).unzip()
+    }
+
+    /// What the store does not show yet, the replica finds or execution.
+    fn check(
+        &self,
+        rules: &Rules<'_>,
+        transaction: SignedTransaction,
+        executed: bool,
+    ) -> Result<SignedTransaction, Box<Answer>> {
+        let checked = rules.check(transaction, |id| {
+            let found = if executed { find(&self.store, id) } else { Ok(None) };
+            found.map_err(|error| unreadable(&error))
+        });
+        checked.map_err(|refusal| match *refusal {
+            // It may have been executed before this node came: others know.
+            Answer::Rejected(Rejection::Expired { .. }) => match self.store.check_known(Height::ZERO, Height(u64::MAX))
+            {
+                Err(error) => Box::new(Answer::Unavailable(unreadable(&error))),
+                Ok(()) => refusal,
+            },
+            _ => refusal,
+        })
+    }
+}
+
+/// Answers whoever brings a transaction that is refused.
+fn unless_refused(
+    checked: Result<SignedTransaction, Box<Answer>>,
+    bringer: Bringer,
+) -> Option<(SignedTransaction, Bringer)> {
+    match checked {
+        Ok(transaction) => Some((transaction, bringer)),
+        Err(refusal) => {
+            bringer.reply(*refusal);
+            None
+        }
+    }
+}
+
+/// What is refused at the door, but for the signature.
+#[derive(Clone, Copy, Debug)]
+pub struct Rules<'a> {
+    /// This network.
+    pub network: NetworkId,
+    /// Who may send.
+    pub membership: &'a Membership,
+    /// The node's clock, or the last executed block's time where that is later.
+    pub now: TimeMs,
+}
+
+impl Rules<'_> {
+    /// Reads a transaction of this network: all that its bytes alone decide.
+    ///
+    /// # Errors
+    /// The refusal for its client.
+    pub fn read(&self, bytes: Vec<u8>) -> Result<SignedTransaction, Box<Answer>> {
+        let transaction = SignedTransaction::decode(bytes).map_err(|error| reject(refused(error)))?;
+        let body = transaction.body();
+        if body.network != self.network {
+            return Err(reject(Rejection::WrongNetwork {
+                given: body.network,
+                here: self.network,
+            }));
+        }
+        Ok(transaction)
+    }
+
+    /// Checks what [`Self::read`] gave; `find` says what is recorded of one that was executed before.
+    ///
+    /// # Errors
+    /// The answer for its client: a refusal, or the recorded result.
+    pub fn check(
+        &self,
+        transaction: SignedTransaction,
+        find: impl FnOnce(TransactionId) -> Result<Option<Receipt>, Unavailable>,
+    ) -> Result<SignedTransaction, Box<Answer>> {
+        match find(transaction.id()) {
+            Ok(None) => {}
+            Ok(Some(receipt)) => return Err(Box::new(Answer::Executed(receipt))),
+            Err(unavailable) => return Err(Box::new(Answer::Unavailable(unavailable))),
+        }
+        let (body, now) = (transaction.body(), self.now);
+        if body.expires_at <= now {
+            return Err(reject(Rejection::Expired {
+                expires_at: body.expires_at,
+                now,
+            }));
+        }
+        let latest = TimeMs(now.get().saturating_add(self.membership.parameters.max_lifetime_ms));
+        if body.expires_at > latest {
+            return Err(reject(Rejection::ExpiryTooFar {
+                expires_at: body.expires_at,
+                latest,
+            }));
+        }
+        execute::check_rights(body, self.membership).map_err(|reason| reject(not_allowed(&transaction, reason)))?;
+        Ok(transaction)
+    }
+}
+
+fn reject(rejection: Rejection) -> Box<Answer> {
+    Box::new(Answer::Rejected(rejection))
+}
+
+fn unreadable(error: &StoreError) -> Unavailable {
+    match error {
+        StoreError::NotHere { from, .. } => Unavailable::NotKnownHere { from: *from },
+        other => Unavailable::Store(other.to_string()),
+    }
+}
+
+/// Where a transaction stands, from the index.
+///
+/// # Errors
+/// Where the store cannot be read.
+pub fn find(store: &Store, id: TransactionId) -> Result<Option<Receipt>, StoreError> {
+    let Some(found) = store.view()?.transaction(id)? else {
+        return Ok(None);
+    };
+    let block = store.block_id(found.version.height)?.unwrap_or_default();
+    Ok(Some(Receipt {
+        id,
+        version: found.version,
+        outcome: found.result.outcome,
+        block: block.hash,
+    }))
+}
+
+fn refused(error: DecodeError) -> Rejection {
+    match error {
+        DecodeError::TooLong { length, .. } => Rejection::TooLarge {
+            length: u64::try_from(length).unwrap_or(u64::MAX),
+            cap: u64::try_from(MAX_TRANSACTION_BYTES).unwrap_or(u64::MAX),
+        },
+        other => Rejection::Malformed(other.to_string()),
+    }
+}
+
+fn not_allowed(transaction: &SignedTransaction, reason: Reason) -> Rejection {
+    match reason {
+        Reason::NotPermitted { operation } => {
+            let operations = &transaction.body().operations;
+            let found = usize::try_from(operation).ok().and_then(|index| operations.get(index));
+            match found {
+                Some(found) => Rejection::NotPermitted {
+                    operation,
+                    namespace: found.namespace().clone(),
+                },
+                None => Rejection::UnknownMember,
+            }
+        }
+        _ => Rejection::UnknownMember,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_crypto::id::Slot;
+    use quipu_ledger::block::Executed;
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::mempool::ingress::Door;
+    use crate::protocol::responder::Reply;
+    use crate::sync::tests::chain::Chain;
+    use crate::sync::tests::status;
+
+    #[test]
+    fn in_a_batch_of_executed_unknown_and_malformed_ones_each_gets_its_own_answer() {
+        let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+        let members = Members::fixed(Arc::new(chain.blocks[0].membership().unwrap().clone()));
+        let admitter = Admitter {
+            store: chain.begun(&dir.path().join("data"), Height(20)),
+            members: members.clone(),
+            status: Arc::new(SharedStatus::new(
+                status(Slot(1), Executed::default(), None),
+                TimeMs::ZERO,
+            )),
+            verified: Arc::default(),
+            admitted: crossbeam_channel::bounded(1).0,
+            stages: Arc::default(),
+        };
+        let (door, inside) = Door::new(members);
+        let sender = chain.blocks[2].transactions()[0].body().sender;
+        // Block 1 has no transaction; the whole chain is of long ago.
+        let answers = [1, 7, 30, 31, 1, 20, 3, 21].map(|height| {
+            let bytes = chain.blocks[height]
+                .transactions()
+                .first()
+                .map(|found| found.bytes().to_vec());
+            let (answer, answered) = oneshot::channel();
+            door.offer(
+                sender,
+                bytes.unwrap_or_default(),
+                Reply::new(|with| drop(answer.send(with))),
+            );
+            answered
+        });
+        assert!(admitter.serve(&inside));
+        let answers = answers.map(|mut answered| match answered.try_recv().unwrap() {
+            Answer::Executed(receipt) => receipt.version.height.to_string(),
+            Answer::Rejected(Rejection::Expired { .. }) => "expired".to_owned(),
+            Answer::Rejected(Rejection::Malformed(_)) => "malformed".to_owned(),
+            other => format!("{other:?}"),
+        });
+        assert_eq!(answers.join(" "), "malformed 7 expired expired malformed 20 3 expired");
+    }
+}

@@ -1,0 +1,5 @@
+//! HEADER
+
+pub mod block;
+pub mod peer;
+pub mod responder;

@@ -1,0 +1,77 @@
+//! Keeps the way back to a client that waits for the fate of a transaction: usable from any thread, once.
+//!
+//! Invariant: every client is answered. A reply that is dropped, with the thread or the queue that held it, says that
+//! the node stops.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use quipu_client::protocol::{Answer, Unavailable};
+
+/// The way back.
+pub struct Reply {
+    tell: Option<Box<dyn FnOnce(Answer) + Send>>,
+    since: Instant,
+}
+
+impl Reply {
+    /// From now on somebody waits; `tell` is called once, and must not block.
+    #[must_use]
+    pub fn new(tell: impl FnOnce(Answer) + Send + 'static) -> Self {
+        Self {
+            tell: Some(Box::new(tell)),
+            since: Instant::now(),
+        }
+    }
+
+    /// How long the client has waited.
+    #[must_use]
+    pub fn age(&self) -> Duration {
+        self.since.elapsed()
+    }
+
+    /// Answers.
+    pub fn give(mut self, answer: Answer) {
+        self.tell_once(answer);
+    }
+
+    fn tell_once(&mut self, answer: Answer) {
+        if let Some(tell) = self.tell.take() {
+            tell(answer);
+        }
+    }
+}
+
+impl Drop for Reply {
+    fn drop(&mut self) {
+        self.tell_once(Answer::Unavailable(Unavailable::Stopping));
+    }
+}
+
+impl fmt::Debug for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reply")
+            .field("since", &self.since)
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn every_client_is_answered_once_also_by_who_forgets_it() {
+        let (heard, answers) = mpsc::channel();
+        let reply = || {
+            let heard = heard.clone();
+            Reply::new(move |answer| heard.send(answer).unwrap())
+        };
+        reply().give(Answer::Pending);
+        drop(reply());
+        let stopping = Answer::Unavailable(Unavailable::Stopping);
+        assert_eq!(answers.try_iter().collect::<Vec<_>>(), [Answer::Pending, stopping]);
+    }
+}

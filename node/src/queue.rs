@@ -1,0 +1,4 @@
+//! HEADER
+
+pub mod drop_oldest;
+pub mod fair;

@@ -1,0 +1,238 @@
+//! Decides what time it is, from this node's wall clock, its monotonic clock and the other voters' clocks.
+//!
+//! Block time never goes back, so one block from a clock that is ahead moves the chain's time for good. The wall clock
+//! is therefore not used for a while after it jumps forward, nor while it is ahead of the other voters' clocks. See
+//! `docs/consensus.md`, "Block time".
+
+use std::collections::BTreeMap;
+
+use quipu_client::protocol::ClockStatus;
+use quipu_consensus::input::Tick;
+use quipu_crypto::id::{Slot, TimeMs};
+use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
+use quipu_ledger::quorum;
+
+/// A clock is wrong if it is further than this from the median, and has jumped if it moves by more at once.
+const MAX_CLOCK_DEVIATION_MS: i64 = 2_500;
+/// How long a jump of the wall clock must last before it is accepted as a correction.
+const JUMP_HOLD_MS: u64 = 10_000;
+/// How long a leader's clock must be wrong before each attempt to hand over. A peer's report can be late.
+const HANDOVER_AFTER_MS: u64 = 2_000;
+
+/// Every clock is kept as its offset from the monotonic clock, so a jump of one does not disturb the others.
+#[derive(Debug, Default)]
+pub(super) struct Clocks {
+    /// The other voters that have a session with this node.
+    peers: BTreeMap<Slot, i64>,
+    /// For each of them, the earlier of its clock and the own one, when the two last agreed during this session.
+    agreed: BTreeMap<Slot, i64>,
+    /// The wall clock at the last [`Self::observe`].
+    wall: i64,
+    /// The wall clock without a jump that is not accepted yet. `None` before the first observation.
+    steady: Option<i64>,
+    /// Since when `wall` has been far from `steady`.
+    jumped_at: Option<Tick>,
+    /// The time of the last executed block.
+    chain: i64,
+    /// Since when the own clock has been far from the median.
+    wrong_since: Option<Tick>,
+}
+
+impl Clocks {
+    /// Takes a reading of the own clocks. Call it before anything else that happens at that moment.
+    pub(super) fn observe(&mut self, now: Tick, wall: TimeMs, chain: TimeMs) {
+        (self.wall, self.chain) = (offset(wall, now), offset(chain, now));
+        let has_jumped = self.steady.is_some_and(|steady| differ(steady, self.wall));
+        // A jump to a peer's time is a correction. Peers do not report their own recent jumps.
+        let is_confirmed = || self.peers.values().any(|peer| !differ(*peer, self.wall));
+        if !has_jumped || is_confirmed() || now.since(*self.jumped_at.get_or_insert(now)) >= JUMP_HOLD_MS {
+            (self.steady, self.jumped_at) = (Some(self.wall), None);
+        }
+    }
+
+    /// Records the time that another voter reported.
+    pub(super) fn heard(&mut self, peer: Slot, theirs: TimeMs, now: Tick) {
+        let theirs = offset(theirs, now);
+        self.peers.insert(peer, theirs);
+        if !differ(theirs, self.own()) {
+            self.agreed.insert(peer, theirs.min(self.own()));
+        }
+    }
+
+    /// Forgets a peer that is unreachable or has no vote.
+    pub(super) fn lost(&mut self, peer: Slot) {
+        self.peers.remove(&peer);
+        self.agreed.remove(&peer);
+    }
+
+    /// The best estimate of the true time: the own clock, or the voters' median if the own clock is wrong.
+    pub(super) fn estimate(&self, now: Tick) -> TimeMs {
+        let (own, median) = (self.own(), self.median(self.own()));
+        time(if differ(own, median) { median } else { own }, now)
+    }
+
+    /// The time for a new block: the estimate, but never later than the wall clock.
+    pub(super) fn for_block(&self, now: Tick) -> TimeMs {
+        self.estimate(now).min(time(self.wall, now))
+    }
+
+    /// The time for peers. It leaves out a recent jump, so clocks that jump together do not confirm each other.
+    pub(super) fn to_report(&self, now: Tick) -> TimeMs {
+        time(self.own(), now)
+    }
+
+    /// Whether this node may campaign among that many voters. Its clock must be right, and enough voters to elect it
+    /// must have reported theirs: a node that has just started and heard nobody may be far off.
+    pub(super) fn may_lead(&self, voters: usize) -> bool {
+        let others = quorum::majority(voters).saturating_sub(1);
+        self.peers.len() >= others && !self.status().wrong
+    }
+
+    /// Whether a leader should try to hand over now, because its clock stays wrong. Call it at every tick.
+    pub(super) fn hand_over_is_due(&mut self, now: Tick) -> bool {
+        let is_wrong = differ(self.own(), self.median(self.own()));
+        self.wrong_since = is_wrong.then(|| self.wrong_since.unwrap_or(now));
+        let is_due = |since: &mut Tick| now.since(*since) >= HANDOVER_AFTER_MS;
+        self.wrong_since.take_if(is_due).is_some()
+    }
+
+    /// How the wall clock compares with the median.
+    pub(super) fn status(&self) -> ClockStatus {
+        let median = self.median(self.wall);
+        ClockStatus {
+            ahead_ms: self.wall.saturating_sub(median),
+            wrong: differ(self.wall, median),
+        }
+    }
+
+    /// The own clock. During a jump it is the earlier reading, because a block that is too early does no lasting harm.
+    fn own(&self) -> i64 {
+        self.steady.map_or(self.wall, |steady| steady.min(self.wall))
+    }
+
+    /// The median of the peers' clocks and `own`. Of two middle clocks it is the earlier, unless the later is nearer to
+    /// a time that is known: the last that was agreed with a peer or, if the earlier is behind it, the chain's.
+    fn median(&self, own: i64) -> i64 {
+        let mut all: Vec<i64> = self.peers.values().copied().chain([own]).collect();
+        all.sort_unstable();
+        let middle = |count: usize| all.get(count / 2).copied().unwrap_or(own);
+        let (earlier, later) = (middle(all.len().saturating_sub(1)), middle(all.len()));
+        let is_behind_chain = earlier.saturating_add_unsigned(MAX_TIME_AHEAD_MS) < self.chain;
+        let agreed = self.agreed.values().min().copied();
+        match agreed.or(is_behind_chain.then_some(self.chain)) {
+            Some(known) if later.abs_diff(known) < earlier.abs_diff(known) => later,
+            _ => earlier,
+        }
+    }
+}
+
+fn differ(one: i64, other: i64) -> bool {
+    one.saturating_sub(other).saturating_abs() > MAX_CLOCK_DEVIATION_MS
+}
+
+fn offset(time: TimeMs, now: Tick) -> i64 {
+    i64::try_from(time.get())
+        .unwrap_or(i64::MAX)
+        .saturating_sub_unsigned(now.0)
+}
+
+fn time(offset: i64, now: Tick) -> TimeMs {
+    TimeMs(now.0.saturating_add_signed(offset))
+}
+
+#[cfg(test)]
+#[allow(clippy::arithmetic_side_effects, reason = "an overflow is a failed test")]
+mod tests {
+    use super::*;
+
+    const START: u64 = 1_000_000_000;
+    const DAY: u64 = 86_400_000;
+
+    /// Clocks that were right at tick 0, with peers that are ahead by these amounts.
+    fn clocks(peers_ahead: &[u64]) -> Clocks {
+        let mut clocks = Clocks::default();
+        clocks.observe(Tick(0), TimeMs(START), TimeMs(START));
+        for (slot, ahead) in (2..).zip(peers_ahead) {
+            clocks.heard(Slot(slot), TimeMs(START + ahead), Tick(0));
+        }
+        clocks
+    }
+
+    /// The time of a block that is made at `now`, while the wall clock is `ahead`.
+    fn block_at(clocks: &mut Clocks, now: u64, ahead: u64) -> u64 {
+        clocks.observe(Tick(now), TimeMs(START + now + ahead), TimeMs(START));
+        clocks.for_block(Tick(now)).get() - START
+    }
+
+    #[test]
+    fn a_clock_far_from_the_median_is_wrong_and_one_wrong_peer_does_not_matter() {
+        assert_eq!(clocks(&[]).status(), ClockStatus::default());
+        assert!(!clocks(&[DAY]).status().wrong, "of two clocks the earlier counts");
+        assert!(!clocks(&[DAY, 100]).status().wrong);
+        let mut behind = clocks(&[DAY, 2_501]);
+        assert_eq!((behind.status().ahead_ms, behind.status().wrong), (-2_501, true));
+        assert_eq!(behind.estimate(Tick(0)), TimeMs(START + 2_501));
+        assert_eq!(behind.for_block(Tick(0)), TimeMs(START));
+        behind.lost(Slot(2));
+        behind.lost(Slot(3));
+        assert!(!behind.status().wrong);
+    }
+
+    /// Regression: a node whose clock was 16 s ahead was elected before it had compared clocks.
+    #[test]
+    fn a_node_campaigns_only_after_it_has_heard_a_majority() {
+        assert!(clocks(&[]).may_lead(1) && !clocks(&[]).may_lead(2) && !clocks(&[]).may_lead(3));
+        let mut clocks = clocks(&[0]);
+        assert!(clocks.may_lead(3) && !clocks.may_lead(4));
+        clocks.observe(Tick(0), TimeMs(START + 16_000), TimeMs(START));
+        assert!(!clocks.may_lead(3));
+    }
+
+    #[test]
+    fn a_forward_jump_is_used_only_after_it_has_lasted() {
+        let mut alone = clocks(&[]);
+        assert_eq!(block_at(&mut alone, 1_000, DAY), 1_000);
+        assert_eq!(block_at(&mut alone, 4_000, 0), 4_000);
+        assert_eq!(block_at(&mut alone, 12_000, DAY), 12_000, "a new jump waits again");
+        assert_eq!(block_at(&mut alone, 22_000, DAY), 22_000 + DAY);
+        assert_eq!(block_at(&mut alone, 23_000, 0), 23_000, "a jump back counts at once");
+    }
+
+    #[test]
+    fn a_clock_that_stays_ahead_of_the_peers_is_never_used() {
+        let mut clocks = clocks(&[0]);
+        let mut handovers = Vec::new();
+        for now in (0..16_000).step_by(1_000) {
+            assert_eq!(block_at(&mut clocks, now, DAY), now);
+            handovers.extend(clocks.hand_over_is_due(Tick(now)).then_some(now));
+        }
+        assert_eq!(handovers, [12_000, 15_000]);
+    }
+
+    #[test]
+    fn a_peer_that_is_behind_the_chain_does_not_outvote_a_right_clock() {
+        let mut clocks = clocks(&[]);
+        clocks.heard(Slot(2), TimeMs(START - DAY), Tick(0));
+        assert!(!clocks.status().wrong);
+        assert_eq!(block_at(&mut clocks, 1_000, 0), 1_000);
+    }
+
+    #[test]
+    fn a_chain_that_is_a_little_ahead_does_not_favour_a_clock_that_is_far_ahead() {
+        let mut clocks = clocks(&[DAY]);
+        clocks.observe(Tick(0), TimeMs(START), TimeMs(START + 60_000));
+        assert_eq!(clocks.estimate(Tick(0)), TimeMs(START));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn no_reported_time_moves_a_block_past_the_own_clock(reported: Vec<u64>, wall in 0..1_u64 << 60) {
+            let mut clocks = clocks(&[]);
+            for (slot, time) in (2..).zip(reported) {
+                clocks.heard(Slot(slot), TimeMs(time), Tick(0));
+            }
+            clocks.observe(Tick(5), TimeMs(wall), TimeMs(START));
+            assert!(clocks.for_block(Tick(5)) <= TimeMs(wall));
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! Keeps the reads that must see every acknowledged write: confirmed by the leader (ReadIndex), answered once this node
+//! has executed the height that the leader named.
+//!
+//! Invariant: a read is answered as confirmed only from a state at or above its height; nobody waits for ever.
+
+use std::collections::BTreeMap;
+
+use quipu_consensus::engine::Role;
+use quipu_consensus::input::{Input, ReadTicket, SessionId, Tick};
+use quipu_crypto::id::{Height, Slot};
+
+use super::{Action, Moment, Replica, Ticket, frame};
+use crate::limits::{READ_WAIT_MS, WAITING_READS};
+use crate::protocol::peer::PeerFrame;
+
+/// A question to the leader that is open for so long may be lost, ms: another one follows.
+const ASK_AGAIN_MS: u64 = 200;
+
+/// For whom the engine confirms a read.
+#[derive(Clone, Copy, Debug)]
+enum Asker {
+    Client(Ticket),
+    Peer {
+        slot: Slot,
+        session: SessionId,
+        number: u64,
+    },
+}
+
+/// A client's read, and when it came.
+type Reader = (Ticket, Tick);
+
+/// To the leader, for all the reads that had come by then.
+#[derive(Debug)]
+struct Question {
+    leader: (Slot, SessionId),
+    left: Tick,
+    readers: Vec<Reader>,
+}
+
+/// Reads under way.
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    next: u64,
+    /// At the engine, by engine ticket.
+    confirming: BTreeMap<u64, (Asker, Tick)>,
+    /// For the next question.
+    waiting: Vec<Reader>,
+    /// Open questions; whatever answers one also answers those before it.
+    asked: BTreeMap<u64, Question>,
+    /// Confirmed, waiting for execution of that height; by a number, for there may be many of one height.
+    confirmed: BTreeMap<(Height, u64), Reader>,
+}
+
+impl Reads {
+    fn number(&mut self) -> u64 {
+        self.next = self.next.wrapping_add(1);
+        self.next
+    }
+
+    fn len(&self) -> usize {
+        let asked = self.asked.values().map(|question| question.readers.len());
+        asked
+            .fold(self.waiting.len(), usize::saturating_add)
+            .saturating_add(self.confirming.len())
+            .saturating_add(self.confirmed.len())
+    }
+}
+
+impl Replica {
+    pub(super) fn read(&mut self, moment: &mut Moment<'_>, ticket: Ticket, out: &mut Vec<Action>) {
+        if self.reads.len() >= WAITING_READS {
+            out.push(Action::ReadNow {
+                ticket,
+                confirmed: false,
+            });
+            return;
+        }
+        self.reads.waiting.push((ticket, moment.now));
+        self.confirm_reads(moment, out);
+    }
+
+    /// Has the reads that wait confirmed: here, where this node leads. Otherwise it asks the leader, once for all of
+    /// them; those that come meanwhile share the next question.
+    fn confirm_reads(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+        if self.role == Role::Leader {
+            let asked = std::mem::take(&mut self.reads.asked);
+            let asked = asked.into_values().flat_map(|question| question.readers);
+            let readers: Vec<Reader> = asked.chain(std::mem::take(&mut self.reads.waiting)).collect();
+            for (ticket, since) in readers {
+                self.confirm_here(moment, Asker::Client(ticket), since, out);
+            }
+            return;
+        }
+        let Some(leader) = self.leader_session() else { return };
+        let now = moment.now;
+        let last = self.reads.asked.last_key_value().map(|(_, question)| question);
+        let is_open =
+            |question: &Question| question.leader == leader && now.0.saturating_sub(question.left.0) < ASK_AGAIN_MS;
+        if last.is_some_and(is_open) || (last.is_none() && self.reads.waiting.is_empty()) {
+            return;
+        }
+        let number = self.reads.number();
+        let question = Question {
+            leader,
+            left: now,
+            readers: std::mem::take(&mut self.reads.waiting),
+        };
+        self.reads.asked.insert(number, question);
+        let (slot, session) = leader;
+        out.push(frame(slot, session, &PeerFrame::ReadIndex { number }));
+    }
+
+    fn confirm_here(&mut self, moment: &mut Moment<'_>, asker: Asker, since: Tick, out: &mut Vec<Action>) {
+        let number = self.reads.number();
+        self.reads.confirming.insert(number, (asker, since));
+        let ticket = ReadTicket(number);
+        self.feed(moment, Input::Read { ticket }, out);
+    }
+
+    pub(super) fn read_for_peer(
+        &mut self,
+        moment: &mut Moment<'_>,
+        slot: Slot,
+        session: SessionId,
+        number: u64,
+        out: &mut Vec<Action>,
+    ) {
+        if self.role != Role::Leader || self.reads.len() >= WAITING_READS {
+            out.push(frame(slot, session, &PeerFrame::ReadHeight { number, height: None }));
+            return;
+        }
+        let asker = Asker::Peer { slot, session, number };
+        self.confirm_here(moment, asker, moment.now, out);
+    }
+
+    /// The engine confirmed a read, or lost it.
+    pub(super) fn read_ready(&mut self, ticket: ReadTicket, height: Option<Height>, out: &mut Vec<Action>) {
+        let Some((asker, since)) = self.reads.confirming.remove(&ticket.0) else {
+            return;
+        };
+        match asker {
+            Asker::Peer { slot, session, number } => {
+                out.push(frame(slot, session, &PeerFrame::ReadHeight { number, height }));
+            }
+            Asker::Client(ticket) => self.settle((ticket, since), height, out),
+        }
+    }
+
+    /// The leader answered a question of this node.
+    pub(super) fn read_height(
+        &mut self,
+        moment: &mut Moment<'_>,
+        number: u64,
+        height: Option<Height>,
+        out: &mut Vec<Action>,
+    ) {
+        if !self.reads.asked.contains_key(&number) {
+            return;
+        }
+        let later = self.reads.asked.split_off(&number.saturating_add(1));
+        let answered = std::mem::replace(&mut self.reads.asked, later);
+        for reader in answered.into_values().flat_map(|question| question.readers) {
+            self.settle(reader, height, out);
+        }
+        // One that could not tell is asked again with the next tick.
+        if height.is_some() {
+            self.confirm_reads(moment, out);
+        }
+    }
+
+    fn settle(&mut self, reader: Reader, height: Option<Height>, out: &mut Vec<Action>) {
+        match height {
+            Some(height) if height <= self.agreement.executed() => out.push(Action::ReadNow {
+                ticket: reader.0,
+                confirmed: true,
+            }),
+            Some(height) => {
+                let number = self.reads.number();
+                self.reads.confirmed.insert((height, number), reader);
+            }
+            None => self.reads.waiting.push(reader),
+        }
+    }
+
+    /// This node has executed `height`.
+    pub(super) fn reads_executed(&mut self, height: Height, out: &mut Vec<Action>) {
+        let later = self.reads.confirmed.split_off(&(height.next(), 0));
+        let due = std::mem::replace(&mut self.reads.confirmed, later);
+        out.extend(due.into_values().map(|(ticket, _)| Action::ReadNow {
+            ticket,
+            confirmed: true,
+        }));
+    }
+
+    /// Gives up on those that waited too long, be it for a node that is behind or waits for a damaged block; asks again
+    /// for the others where that may help.
+    pub(super) fn expire_reads(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+        let now = moment.now.0;
+        let patience = READ_WAIT_MS.max(self.timing.election_ms.saturating_mul(2));
+        let late = move |since: &Tick| now.saturating_sub(since.0) >= patience;
+        let reads = &mut self.reads;
+        let mut given_up: Vec<Ticket> = Vec::new();
+        let mut give_up = |readers: &mut Vec<Reader>| {
+            let late = readers.extract_if(.., |(_, since)| late(since));
+            given_up.extend(late.map(|(ticket, _)| ticket));
+        };
+        give_up(&mut reads.waiting);
+        reads
+            .asked
+            .values_mut()
+            .for_each(|question| give_up(&mut question.readers));
+        reads.asked.retain(|_, question| !late(&question.left));
+        let confirming = reads.confirming.extract_if(.., |_, (_, since)| late(since));
+        given_up.extend(confirming.filter_map(|(_, (asker, _))| match asker {
+            Asker::Client(ticket) => Some(ticket),
+            Asker::Peer { .. } => None,
+        }));
+        let behind = reads.confirmed.extract_if(.., |_, (_, since)| late(since));
+        given_up.extend(behind.map(|(_, (ticket, _))| ticket));
+        out.extend(given_up.into_iter().map(|ticket| Action::ReadNow {
+            ticket,
+            confirmed: false,
+        }));
+        self.confirm_reads(moment, out);
+    }
+}

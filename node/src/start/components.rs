@@ -1,0 +1,472 @@
+//! Keeps the running parts of a node: network, admission, inspection, loop, log writer, executor; how they are begun
+//! and how they end together.
+//!
+//! Invariant: every queue between them is bounded, by its capacity or by what the engine lets be under way.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::Sender;
+use quipu_client::protocol::{ClockStatus, CloseCode, DiskStatus, NodeStatus};
+use quipu_consensus::engine::Role;
+use quipu_crypto::id::{Height, Slot};
+use quipu_crypto::key::SecretKey;
+use quipu_ledger::membership::Node;
+use quipu_ledger::store::{Executor, Store};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::identity::Place;
+use super::load::Restart;
+use super::rollback_check::Kept;
+use super::state_sync::ARRIVAL_DIR;
+use super::{Prepared, StartError, state_sync};
+use crate::api::admin::health::Running;
+use crate::api::http::{About, Http, HttpError};
+use crate::api::service::ClientService;
+use crate::backup::Backups;
+use crate::clock::Ticks;
+use crate::config::NEXT_KEY_FILE;
+use crate::event_loop::{Ended, Hands, Inbox, RunEvent, Runner, peer_inbound};
+use crate::evidence::Files;
+use crate::limits::{ADMITTED_QUEUE, EVENT_QUEUE, PEER_QUEUE, REMEMBERED_BLOCKS, SUSPICION_QUEUE};
+use crate::membership::{Members, Own, Roll, Standing};
+use crate::mempool::admission::{Admitted, Admitter};
+use crate::mempool::ingress::{Door, DoorLoad};
+use crate::network::{Directory, Network, NetworkError, NetworkSettings, PeerEvent, Peers};
+use crate::queue::drop_oldest::Youngest;
+use crate::replica::Replica;
+use crate::storage::corruption::Damages;
+use crate::storage::log_writer::LogWriter;
+use crate::storage::watermark::WatermarkFile;
+use crate::storage::{disk_monitor, executor, pruner, scrubber};
+use crate::sync::backfill::Historian;
+use crate::sync::lag_monitor::Watch;
+use crate::sync::snapshot_server::Images;
+use crate::telemetry::latency::Stages;
+use crate::telemetry::status::SharedStatus;
+use crate::validation::signature_cache::VerifiedMemory;
+use crate::validation::signature_pool::Checkers;
+use crate::validation::{ChainNews, Inspector};
+
+/// Where RocksDB writes its text log while the scrubber looks at the tables.
+const SCRUB_DIR: &str = "scrub";
+
+/// The running parts of a node.
+pub(super) struct Parts {
+    network: Network,
+    http: Option<Http>,
+    running: Running,
+    events: Sender<RunEvent>,
+    runner: oneshot::Receiver<Result<Ended, String>>,
+}
+
+impl Parts {
+    /// Begins everything; from now on the node takes part.
+    pub(super) fn begin(
+        prepared: &Prepared,
+        place: &Place,
+        store: Store,
+        executor: Executor,
+        restart: Restart,
+        kept: Kept,
+        ticks: Ticks,
+    ) -> Result<Self, StartError> {
+        let Place { node, keys, told } = place;
+        let committed = Standing {
+            height: restart.base.membership_height(),
+            membership: Arc::clone(restart.base.membership()),
+        };
+        let roll = Roll::new(own(prepared, place), committed, told.clone()).with_contacts(&prepared.config.contacts);
+        let (events, run_queue) = crossbeam_channel::bounded(EVENT_QUEUE);
+        let (admitted, admitted_queue) = crossbeam_channel::bounded(ADMITTED_QUEUE);
+        let inbox = Inbox {
+            events: run_queue,
+            admitted: admitted_queue,
+        };
+        let shared = Shared {
+            members: roll.members(),
+            status: Arc::new(SharedStatus::new(
+                first_status(prepared, &place.node, &restart, &kept),
+                restart.beginning.executed_time,
+            )),
+            verified: Arc::new(VerifiedMemory::with(Checkers::for_this_machine())),
+            damages: Damages::new(store.clone(), events.clone()),
+            stages: Arc::new(Stages::default()),
+            store,
+        };
+        let (door, door_load) = shared.begin_admission(admitted, &events);
+        let (peer_events, peer_queue) = mpsc::channel(PEER_QUEUE);
+        let listens = Listens {
+            slot: node.slot,
+            key: keys.in_use(),
+            directory: roll.directory(),
+        };
+        let service = shared.service(prepared, keys.in_use(), &door, &events);
+        let network = listens.start(prepared, peer_events, Arc::clone(&service))?;
+        let http = serve_http(prepared, keys.in_use(), service)?;
+        tracing::info!(node = node.name, slot = %node.slot, listen = %network.local_addr(),
+            http = http.as_ref().map(|http| http.address().to_string()),
+            network = %prepared.genesis.network_id(), tip = %restart.tip.id(), "the node starts");
+
+        let chain = Youngest::new(REMEMBERED_BLOCKS);
+        let to_inspector = chain.clone();
+        let stored = restart.blocks.into_iter();
+        let inspector = Inspector::new(node.slot, Arc::clone(&shared.verified), restart.base, stored);
+        let (inspected, stages) = (events.clone(), Arc::clone(&shared.stages));
+        let stored_chain = shared.damages.clone();
+        spawn_part("inspect", &events, move || {
+            peer_inbound::run(inspector, &stored_chain, peer_queue, &chain, &inspected, &door, &stages);
+        });
+        let running = shared.running(&network, &door_load, &events);
+        shared.begin_watches(prepared, &events);
+        shared.begin_history(prepared, node.slot, keys.in_use(), &events);
+        let hands = shared.begin_workers(executor, kept.file, &events, to_inspector, (network.peers(), roll));
+        let replica = Replica::new(restart.beginning).with_timing(prepared.extra.timing);
+        let runner = spawn_loop(Runner::new(replica, ticks, hands), inbox);
+        Ok(Self {
+            network,
+            http,
+            running,
+            events,
+            runner,
+        })
+    }
+
+    /// For whoever watches the node.
+    pub(super) fn running(&self) -> Running {
+        self.running.clone()
+    }
+
+    /// Serves until told to stop, or until the loop ends by itself.
+    pub(super) async fn serve(self, stop: impl Future<Output = ()>) -> Result<Ended, StartError> {
+        let Self {
+            network,
+            http,
+            running: _,
+            events,
+            mut runner,
+        } = self;
+        let ended = tokio::select! {
+            ended = &mut runner => ended,
+            () = stop => {
+                tracing::info!("the node stops: it hands over and ends");
+                let told = events.send(RunEvent::Stop(Ended::Stopped));
+                if told.is_err() {
+                    tracing::warn!("the loop has ended already");
+                }
+                (&mut runner).await
+            }
+        };
+        if let Some(http) = http {
+            http.close().await;
+        }
+        network.close(CloseCode::Stopping).await;
+        match ended {
+            Ok(result) => result.map_err(StartError::Halted),
+            Err(_) => Err(StartError::Halted(
+                "the loop ended without a word; see the log".to_owned(),
+            )),
+        }
+    }
+}
+
+/// Starts the event loop on a thread of its own. The receiver learns how it ended.
+fn spawn_loop(runner: Runner, inbox: Inbox) -> oneshot::Receiver<Result<Ended, String>> {
+    let (ended, result) = oneshot::channel();
+    spawn("replica", move || drop(ended.send(runner.run(&inbox))));
+    result
+}
+
+/// As whom a node listens, and for whom.
+struct Listens<'a> {
+    slot: Slot,
+    key: &'a SecretKey,
+    directory: watch::Receiver<Arc<Directory>>,
+}
+
+impl Listens<'_> {
+    fn start(
+        self,
+        prepared: &Prepared,
+        peer_events: mpsc::Sender<PeerEvent>,
+        service: Arc<ClientService>,
+    ) -> Result<Network, NetworkError> {
+        let network = prepared.genesis.network_id();
+        let settings = NetworkSettings {
+            max_clients: prepared.config.max_clients,
+            ..NetworkSettings::new(prepared.config.listen, self.slot, network).with_timing(&prepared.extra.timing)
+        };
+        Network::start(settings, self.key, self.directory, peer_events, service)
+    }
+}
+
+/// By which keys this node is known.
+fn own(prepared: &Prepared, Place { node, keys, .. }: &Place) -> Own {
+    Own {
+        slot: node.slot,
+        key: keys.in_use().public(),
+        next_key: keys.next().map(SecretKey::public),
+        next_key_file: prepared.dir.join(NEXT_KEY_FILE),
+    }
+}
+
+/// Begins the HTTP API, where the configuration has one.
+fn serve_http(prepared: &Prepared, key: &SecretKey, service: Arc<ClientService>) -> Result<Option<Http>, HttpError> {
+    let Some(settings) = &prepared.config.http else {
+        return Ok(None);
+    };
+    let about = About {
+        network: prepared.genesis.network_id(),
+        name: prepared.genesis.name().to_owned(),
+        key: key.clone(),
+    };
+    let (credentials, proxy) = (prepared.credentials.http.clone(), prepared.extra.proxy.clone());
+    Http::start_with(settings, &prepared.dir, about, service, credentials, proxy).map(Some)
+}
+
+/// What several parts work with.
+struct Shared {
+    store: Store,
+    members: Members,
+    status: Arc<SharedStatus>,
+    verified: Arc<VerifiedMemory>,
+    damages: Damages,
+    stages: Arc<Stages>,
+}
+
+impl Shared {
+    fn running(&self, network: &Network, door: &DoorLoad, events: &Sender<RunEvent>) -> Running {
+        Running {
+            store: self.store.clone(),
+            status: Arc::clone(&self.status),
+            stages: Arc::clone(&self.stages),
+            verified: Arc::clone(&self.verified),
+            members: self.members.clone(),
+            peers: network.peers(),
+            clients: network.count_clients(),
+            door: door.clone(),
+            events: events.clone(),
+        }
+    }
+
+    fn begin_admission(&self, admitted: Sender<Admitted>, events: &Sender<RunEvent>) -> (Door, DoorLoad) {
+        let (door, queue) = Door::new(self.members.clone());
+        let admitter = Admitter {
+            store: self.store.clone(),
+            members: self.members.clone(),
+            status: Arc::clone(&self.status),
+            verified: Arc::clone(&self.verified),
+            admitted,
+            stages: Arc::clone(&self.stages),
+        };
+        spawn_part("admit", events, move || admitter.run(&queue));
+        let load = door.load();
+        (door, load)
+    }
+
+    /// Serves clients, over QUIC and HTTP alike.
+    fn service(
+        &self,
+        prepared: &Prepared,
+        key: &SecretKey,
+        door: &Door,
+        events: &Sender<RunEvent>,
+    ) -> Arc<ClientService> {
+        Arc::new(ClientService {
+            store: self.store.clone(),
+            door: door.clone(),
+            events: events.clone(),
+            members: self.members.clone(),
+            status: Arc::clone(&self.status),
+            damages: self.damages.clone(),
+            stages: Arc::clone(&self.stages),
+            backups: Backups::new(
+                &prepared.dir,
+                &prepared.config,
+                self.store.clone(),
+                Arc::clone(&self.status),
+            ),
+            images: Images::new(self.store.clone(), key.clone()),
+        })
+    }
+
+    /// Begins what looks after the disk.
+    fn begin_watches(&self, prepared: &Prepared, events: &Sender<RunEvent>) {
+        let (store, status, told) = (self.store.clone(), Arc::clone(&self.status), events.clone());
+        let floor = prepared.config.min_free();
+        spawn_part("free-space", events, move || {
+            disk_monitor::run(&store, floor, &told, &status)
+        });
+        let pace = prepared.config.scrub();
+        if pace.bytes_per_second == 0 {
+            return;
+        }
+        let (store, damages) = (self.store.clone(), self.damages.clone());
+        let scratch = prepared.dir.join(SCRUB_DIR);
+        spawn_part("scrubber", events, move || {
+            scrubber::run(&store, pace, &damages, &scratch)
+        });
+    }
+
+    /// Begins what looks after the past: whether this node can still catch up with it, what it did not see, and what it
+    /// need not keep.
+    fn begin_history(&self, prepared: &Prepared, slot: Slot, key: &SecretKey, events: &Sender<RunEvent>) {
+        let wanted = prepared.config.history;
+        if state_sync::is_possible(prepared) {
+            let watch = Watch {
+                store: self.store.clone(),
+                members: self.members.clone(),
+                slot,
+                key: key.clone(),
+                far: wanted.snapshot_blocks,
+                mark: prepared.dir.join(ARRIVAL_DIR),
+                events: events.clone(),
+            };
+            spawn("behind", move || watch.run());
+        }
+        if self.store.gap().is_some() {
+            let historian = Historian {
+                store: self.store.clone(),
+                members: self.members.clone(),
+                slot,
+                key: key.clone(),
+                status: Arc::clone(&self.status),
+            };
+            spawn("history", move || historian.run());
+        }
+        if wanted.keep_blocks > 0 || wanted.keep_hours > 0 {
+            let store = self.store.clone();
+            spawn("pruner", move || pruner::run(&store, wanted));
+        }
+    }
+
+    /// Begins the log writer, the executor and the fetcher. Their queues are bounded by what the engine lets be
+    /// uncommitted, by `EXECUTION_QUEUE_BLOCKS` and by one question a peer.
+    fn begin_workers(
+        self,
+        executor: Executor,
+        watermark: WatermarkFile,
+        events: &Sender<RunEvent>,
+        inspector: Youngest<ChainNews>,
+        (peers, roll): (Peers, Roll),
+    ) -> Hands {
+        let Self {
+            store,
+            members: _,
+            status,
+            verified: _,
+            damages,
+            stages,
+        } = self;
+        let (log, log_queue) = std::sync::mpsc::channel();
+        let (executions, execution_queue) = std::sync::mpsc::channel();
+        let (suspicions, suspicion_queue) = crossbeam_channel::bounded(SUSPICION_QUEUE);
+        let (files, accused) = (Files::open(store.clone()), Arc::clone(&status));
+        spawn("evidence", move || files.run(&suspicion_queue, &accused));
+        let (fetcher, fetch_queue) = std::sync::mpsc::channel();
+        let writer = LogWriter {
+            store: store.clone(),
+            watermark,
+            damages: damages.clone(),
+            stages: Arc::clone(&stages),
+        };
+        let wrote = events.clone();
+        spawn_part("log-writer", events, move || writer.run(&log_queue, &wrote));
+        let (read, executed, shown) = (damages.clone(), events.clone(), Arc::clone(&status));
+        let times = Arc::clone(&stages);
+        spawn_part("executor", events, move || {
+            executor::run(executor, &read, &execution_queue, &executed, &shown, &times);
+        });
+        let (fetched, told, found) = (store.clone(), damages.clone(), events.clone());
+        spawn_part("fetcher", events, move || {
+            executor::fetch(&fetched, &told, &fetch_queue, &found);
+        });
+        Hands {
+            log,
+            executor: executions,
+            fetcher,
+            inspector,
+            peers,
+            roll,
+            store,
+            damages,
+            suspicions,
+            status,
+            stages,
+        }
+    }
+}
+
+/// Tells the loop that a thread is gone: one that ends, or panics, while the loop runs breaks the node.
+struct EndOf {
+    name: &'static str,
+    events: Sender<RunEvent>,
+}
+
+impl Drop for EndOf {
+    fn drop(&mut self) {
+        let broken = RunEvent::Broken(format!("the thread '{}' has ended; see the log", self.name));
+        let _loop_is_gone = self.events.send_timeout(broken, Duration::from_secs(1));
+    }
+}
+
+/// Begins a thread that the loop cannot do without.
+fn spawn_part(name: &'static str, events: &Sender<RunEvent>, work: impl FnOnce() + Send + 'static) {
+    let end = EndOf {
+        name,
+        events: events.clone(),
+    };
+    spawn(name, move || {
+        let _told_at_the_end = end;
+        work();
+    });
+}
+
+/// Begins a thread of the node.
+///
+/// A system that cannot begin a thread at start-up cannot run the node: the process ends.
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
+    if let Err(error) = thread::Builder::new().name(name.to_owned()).spawn(work) {
+        tracing::error!(name, %error, "a thread could not be started; the node stops");
+        crate::telemetry::logging::flush();
+        std::process::exit(1);
+    }
+}
+
+fn first_status(prepared: &Prepared, node: &Node, restart: &Restart, kept: &Kept) -> NodeStatus {
+    let engine = restart.beginning.engine.status();
+    debug_assert_ne!(engine.role, Role::Leader, "nobody starts as a leader");
+    NodeStatus {
+        network: prepared.genesis.network_id(),
+        slot: node.slot,
+        name: node.name.clone(),
+        role: "waiting".to_owned(),
+        term: engine.term,
+        leader: engine.leader,
+        tip: engine.tip,
+        commit: engine.commit.height,
+        certified: restart
+            .beginning
+            .certificate
+            .as_ref()
+            .map_or(Height::ZERO, |newest| newest.height),
+        executed: restart
+            .beginning
+            .executed
+            .values()
+            .next_back()
+            .copied()
+            .unwrap_or_default(),
+        waiting: 0,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        disk: DiskStatus {
+            floor: prepared.config.min_free(),
+            lost: kept.lost,
+            ..DiskStatus::default()
+        },
+        clock: ClockStatus::default(),
+        arriving: None,
+        accused: Vec::new(),
+    }
+}

@@ -1,0 +1,219 @@
+//! A node is brought up by two others, of whom the first one that it asks is in the wrong hands. No manner of that one
+//! ends the join, holds it up for long, fills the disk, or has the honest one blamed.
+
+use std::cell::Cell;
+
+use quipu_client::protocol::Answer;
+use quipu_crypto::hash::{Context, Hash};
+use quipu_crypto::id::{Slot, TimeMs};
+use quipu_ledger::block::{Executed, Header};
+use quipu_ledger::codec;
+use quipu_ledger::limits::FULL_CHUNK_BYTES;
+use quipu_ledger::result::{Outcome, Reason};
+
+use super::*;
+use crate::network::tests::key;
+use crate::sync::tests::chain::{Chain, LAST, small};
+use crate::sync::tests::{Manner, World, arrived, honest, left_out, status};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MIB: u64 = 1 << 20;
+
+/// What came of it.
+struct Joined {
+    whole: bool,
+    left_out: Vec<Slot>,
+    took: Duration,
+    least_free: u64,
+    /// Bytes of chunks that are left.
+    rest: u64,
+}
+
+/// That of a node in `dir`.
+fn job(dir: &Path) -> Job {
+    Job {
+        dir: dir.join(ARRIVAL_DIR),
+        data: dir.join(DATA_DIR),
+        settings: small(),
+        threads: 1,
+        behind: 50,
+        certified: true,
+        status: Arc::new(SharedStatus::new(
+            status(Slot(4), Executed::default(), None),
+            TimeMs::ZERO,
+        )),
+        stop: Arc::default(),
+        floor: MIB,
+    }
+}
+
+/// Brings a new node up, which has so many bytes free.
+fn join_with(chain: &Chain, disk: u64, peers: Vec<Manner<'_>>) -> Joined {
+    let dir = tempfile::tempdir().unwrap();
+    let place = dir.path().join(ARRIVAL_DIR);
+    let own = chain.begun(&dir.path().join(DATA_DIR), Height::ZERO);
+    let mut world = World::new(&chain.store, &place, peers);
+    world.disk = disk;
+    let mut suppliers = world.suppliers();
+    let arrival = Arrival::open(&place, &own, &small()).unwrap();
+    let arrival = job(dir.path()).fetch(arrival, &own, &mut suppliers).unwrap();
+    if let Some(arrival) = &arrival {
+        assert_eq!(arrival.tip(), chain.store.tip());
+    }
+    Joined {
+        whole: arrival.is_some(),
+        left_out: left_out(&suppliers),
+        took: world.took(),
+        least_free: world.least_free.get(),
+        rest: arrived(&place),
+    }
+}
+
+fn join(peers: Vec<Manner<'_>>) -> Joined {
+    join_with(&Chain::new(), u64::MAX, peers)
+}
+
+#[test]
+fn a_node_that_hears_nobody_at_first_asks_again_and_not_for_ever() {
+    let chain = Chain::new();
+    for (silent_for, is_brought_up) in [(5 * SECOND, true), (Duration::MAX, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let own = chain.begun(&dir.path().join(DATA_DIR), Height::ZERO);
+        std::fs::write(own.dir().join(INCARNATION_FILE), own.incarnation().to_string()).unwrap();
+        let job = job(dir.path());
+        let mut world = World::new(&chain.store, &job.dir, vec![honest(), honest()]);
+        world.silent_for = silent_for;
+        let kept = job.run(own, world.suppliers()).unwrap();
+        assert_eq!(kept.is_none(), is_brought_up, "silent for {silent_for:?}");
+        assert!(world.took() < 15 * SECOND, "{:?}", world.took());
+    }
+}
+
+#[test]
+fn who_takes_over_for_a_silent_liar_does_not_answer_for_what_that_has_sent() {
+    // It changes what came of the latest block, which nobody can judge before the next one is here. Then it is silent.
+    let lied = Cell::new(false);
+    let liar: Manner<'_> = Box::new(|wanted, answer| match (wanted, answer) {
+        _ if lied.get() => (None, SECOND),
+        (SupplyCall::Blocks { last, .. }, Answer::Supply(Supply::Blocks(mut blocks))) if *last < LAST => {
+            lied.set(true);
+            blocks.truncate(1);
+            blocks[0].outcomes = vec![Outcome::Failed(Reason::Expired)];
+            (Some(Answer::Supply(Supply::Blocks(blocks))), SECOND)
+        }
+        (_, answer) => (Some(answer), SECOND),
+    });
+    let joined = join(vec![liar, honest()]);
+    assert!(joined.whole && lied.get());
+    assert_eq!(joined.left_out, [], "the honest one has sent nothing false");
+}
+
+#[test]
+fn an_answer_to_another_question_ends_no_join() {
+    let chain = Chain::new();
+    let headers = chain.store.header_run(Height(1)).unwrap().map(Box::new);
+    for odd in [
+        Supply::Chunk(None),
+        Supply::Chunk(Some(serde_bytes::ByteBuf::new())),
+        Supply::Headers(None),
+        Supply::Headers(headers),
+        Supply::Blocks(Vec::new()),
+        Supply::Later,
+    ] {
+        let peer: Manner<'_> = Box::new(|_, _| (Some(Answer::Supply(odd.clone())), SECOND));
+        let joined = join_with(&chain, u64::MAX, vec![peer, honest()]);
+        assert!(joined.whole && !joined.left_out.contains(&Slot(3)), "{odd:?}");
+    }
+}
+
+/// Says that it takes an image, for so long.
+fn unready<'w>(until: Duration) -> Manner<'w> {
+    let passed = Cell::new(Duration::ZERO);
+    Box::new(move |_, answer| {
+        passed.set(passed.get() + 5 * SECOND);
+        let is_ready = passed.get() > until;
+        let answer = if is_ready {
+            answer
+        } else {
+            Answer::Supply(Supply::Later)
+        };
+        (Some(answer), 5 * SECOND)
+    })
+}
+
+#[test]
+fn one_that_is_never_ready_holds_nobody_up_for_long() {
+    let joined = join(vec![unready(Duration::MAX), honest()]);
+    assert!(joined.whole && joined.took < 240 * SECOND, "{:?}", joined.took);
+}
+
+#[test]
+fn an_image_that_takes_minutes_is_waited_for_and_silence_is_not() {
+    let joined = join(vec![unready(300 * SECOND), unready(300 * SECOND)]);
+    assert!(joined.whole && joined.left_out.is_empty(), "after {:?}", joined.took);
+    let never = join(vec![unready(Duration::MAX), unready(Duration::MAX)]);
+    assert!(!never.whole && never.took < 1_000 * SECOND, "{:?}", never.took);
+    let silent = || -> Manner<'_> { Box::new(|_, _| (None, 10 * SECOND)) };
+    let silent = join(vec![silent(), silent()]);
+    assert!(!silent.whole && silent.took < 90 * SECOND, "{:?}", silent.took);
+}
+
+#[test]
+fn one_that_sends_tiny_pieces_as_slowly_as_it_may_holds_nobody_up_for_long() {
+    let chain = Chain::new();
+    let certificates = chain.store.clone();
+    let slow: Manner<'_> = Box::new(move |_, answer| {
+        let piece = match answer {
+            Answer::Supply(Supply::Headers(Some(mut run))) => {
+                run.links.truncate(1);
+                let header = codec::decode::<Header>(&run.links[0].header, 512).unwrap();
+                run.certificate = certificates.certificate(header.height).unwrap().unwrap();
+                Supply::Headers(Some(run))
+            }
+            Answer::Supply(Supply::Blocks(mut blocks)) => {
+                blocks.truncate(1);
+                Supply::Blocks(blocks)
+            }
+            answer => return (Some(answer), 14 * SECOND),
+        };
+        (Some(Answer::Supply(piece)), 14 * SECOND)
+    });
+    let joined = join_with(&chain, u64::MAX, vec![slow, honest()]);
+    assert!(joined.whole && joined.took < 120 * SECOND, "{:?}", joined.took);
+    assert_eq!(joined.left_out, [], "it may be its line");
+}
+
+/// Offers an image of `count` chunks that are as long as they may be and hold no state.
+fn junk<'w>(count: u8) -> Manner<'w> {
+    let chunks: Vec<Vec<u8>> = (0..count).map(|number| vec![number; FULL_CHUNK_BYTES]).collect();
+    let hash = |bytes: &Vec<u8>| Hash::of(Context::SnapshotChunk, &[bytes]);
+    let listed: Vec<Hash> = chunks.iter().map(hash).collect();
+    Box::new(move |wanted, answer| {
+        let answer = match (wanted, answer) {
+            (_, Answer::Supply(Supply::Image(signed))) => {
+                let mut manifest = signed.manifest;
+                manifest.chunks.clone_from(&listed);
+                Answer::Supply(Supply::Image(Box::new(manifest.sign(&key(2)))))
+            }
+            (SupplyCall::Chunk { hash }, _) => {
+                let at = listed.iter().position(|listed| listed == hash);
+                let chunk = at.map(|at| chunks[at].clone().into());
+                Answer::Supply(Supply::Chunk(chunk))
+            }
+            (_, answer) => answer,
+        };
+        (Some(answer), SECOND)
+    })
+}
+
+#[test]
+fn junk_does_not_fill_the_disk_and_leaves_room_for_the_honest_image() {
+    // At first there seems to be room: an image is as long as its chunks usually are.
+    let joined = join_with(&Chain::new(), 20 * MIB, vec![junk(8), honest()]);
+    assert!(joined.whole && joined.left_out == [Slot(2)], "{:?}", joined.left_out);
+    assert!(joined.least_free > MIB, "{} bytes were left", joined.least_free);
+    assert!(joined.rest < MIB, "{} bytes of junk stay", joined.rest);
+    // All of it has room, and is found to be no state only then. What it takes is wanted for the next image.
+    let joined = join_with(&Chain::new(), 8 * MIB, vec![junk(2), honest()]);
+    assert!(joined.whole && joined.left_out == [Slot(2)], "{:?}", joined.left_out);
+}

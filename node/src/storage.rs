@@ -1,0 +1,9 @@
+//! HEADER
+
+pub mod corruption;
+pub mod disk_monitor;
+pub mod executor;
+pub mod log_writer;
+pub mod pruner;
+pub mod scrubber;
+pub mod watermark;

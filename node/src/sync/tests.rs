@@ -1,0 +1,166 @@
+//! A world for whoever needs others' help: peers that answer from a real chain, each in its own manner; hours that pass
+//! at once; and a disk of any size.
+
+pub(crate) mod chain;
+
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use quipu_client::client::Endpoint;
+use quipu_client::protocol::{Answer, Call, ClockStatus, DiskStatus, NodeStatus, Supply, SupplyCall, Unavailable};
+use quipu_crypto::id::{BlockId, Height, Slot, Term};
+use quipu_ledger::block::Executed;
+use quipu_ledger::limits::RUN_BYTES;
+use quipu_ledger::snapshot::{Arrival, Image};
+use quipu_ledger::store::{Store, StoreError};
+
+use super::peer_set::{Outside, Suppliers};
+use crate::network::tests::{key, network_id};
+
+/// What a peer makes of an honest answer, and how long that takes. None where it is silent.
+pub(crate) type Manner<'w> = Box<dyn Fn(&SupplyCall, Answer) -> (Option<Answer>, Duration) + 'w>;
+
+pub(crate) fn honest<'w>() -> Manner<'w> {
+    Box::new(|_, answer| (Some(answer), Duration::ZERO))
+}
+
+/// See the module.
+pub(crate) struct World<'w> {
+    /// What honest nodes have.
+    store: &'w Store,
+    /// The founders from the second on: how they behave.
+    peers: Vec<Manner<'w>>,
+    /// Those who say that they lead.
+    pub(crate) leaders: Vec<Slot>,
+    /// Nobody is reached before so much time has passed.
+    pub(crate) silent_for: Duration,
+    /// Where things arrive.
+    place: PathBuf,
+    begun: Instant,
+    passed: Cell<Duration>,
+    /// Bytes that were free before anything arrived.
+    pub(crate) disk: u64,
+    /// The fewest bytes that were free.
+    pub(crate) least_free: Cell<u64>,
+}
+
+impl<'w> World<'w> {
+    pub(crate) fn new(store: &'w Store, place: &Path, peers: Vec<Manner<'w>>) -> Self {
+        Self {
+            store,
+            peers,
+            place: place.to_owned(),
+            leaders: Vec::new(),
+            silent_for: Duration::ZERO,
+            begun: Instant::now(),
+            passed: Cell::new(Duration::ZERO),
+            disk: u64::MAX,
+            least_free: Cell::new(u64::MAX),
+        }
+    }
+
+    /// How long it took so far.
+    pub(crate) fn took(&self) -> Duration {
+        self.passed.get()
+    }
+
+    pub(crate) fn suppliers(&self) -> Suppliers<&Self> {
+        let peers = (2..).zip(&self.peers).map(|(number, _)| Endpoint {
+            slot: Slot(number),
+            name: format!("node{number}"),
+            address: String::new(),
+            key: key(number).public(),
+        });
+        Suppliers::among(peers.collect(), self)
+    }
+
+    fn supply(&self, slot: Slot, wanted: &SupplyCall) -> Answer {
+        let image = || Image::take(self.store).unwrap().unwrap();
+        let supply = match *wanted {
+            SupplyCall::Image => Supply::Image(Box::new(image().manifest().clone().sign(&key(slot.get())))),
+            SupplyCall::Chunk { hash } => Supply::Chunk(image().chunk(hash).unwrap().map(Into::into)),
+            SupplyCall::Headers { first } => Supply::Headers(self.store.header_run(first).unwrap().map(Box::new)),
+            SupplyCall::Blocks { first, last } => match self.store.past(first, last, RUN_BYTES) {
+                Err(StoreError::NotHere { from, .. }) => {
+                    return Answer::Unavailable(Unavailable::NotKnownHere { from });
+                }
+                past => Supply::Blocks(past.unwrap()),
+            },
+        };
+        Answer::Supply(supply)
+    }
+
+    fn answer(&self, slot: Slot, call: &Call) -> Option<Answer> {
+        let Call::Supply(wanted) = call else {
+            let leads = self.leaders.contains(&slot);
+            let executed = self.store.view().unwrap().executed().unwrap();
+            return Some(Answer::Status(Box::new(status(slot, executed, leads.then_some(slot)))));
+        };
+        let manner = &self.peers[usize::try_from(slot.get()).unwrap() - 2];
+        let (answer, took) = manner(wanted, self.supply(slot, wanted));
+        self.rest(took);
+        answer
+    }
+}
+
+impl Outside for &World<'_> {
+    fn ask(&self, nodes: &[Slot], call: &Call, within: Duration) -> Vec<Option<Answer>> {
+        if self.took() < self.silent_for {
+            self.rest(within);
+            return vec![None; nodes.len()];
+        }
+        nodes.iter().map(|slot| self.answer(*slot, call)).collect()
+    }
+
+    fn now(&self) -> Instant {
+        self.begun + self.passed.get()
+    }
+
+    fn rest(&self, pause: Duration) {
+        self.passed.set(self.passed.get() + pause);
+    }
+
+    fn free_space(&self, _: &Arrival) -> Result<u64, StoreError> {
+        let free = self.disk.saturating_sub(arrived(&self.place));
+        self.least_free.set(free.min(self.least_free.get()));
+        Ok(free)
+    }
+
+    fn close(self) {}
+}
+
+/// Bytes of chunks in a folder of what has arrived.
+pub(crate) fn arrived(dir: &Path) -> u64 {
+    let chunks = std::fs::read_dir(dir.join("chunks")).unwrap();
+    chunks.map(|chunk| chunk.unwrap().metadata().unwrap().len()).sum()
+}
+
+/// Who is not asked any more.
+pub(crate) fn left_out<O>(suppliers: &Suppliers<O>) -> Vec<Slot> {
+    let peers = suppliers.peers.iter();
+    let left_out = peers.filter(|peer| suppliers.left_out.contains(&peer.key));
+    left_out.map(|peer| peer.slot).collect()
+}
+
+/// What a node tells that has executed so much.
+pub(crate) fn status(slot: Slot, executed: Executed, leader: Option<Slot>) -> NodeStatus {
+    NodeStatus {
+        network: network_id(),
+        slot,
+        name: format!("node{slot}"),
+        role: "follower".to_owned(),
+        term: Term(1),
+        leader,
+        tip: BlockId::default(),
+        commit: executed.height,
+        executed,
+        waiting: 0,
+        version: String::new(),
+        disk: DiskStatus::default(),
+        clock: ClockStatus::default(),
+        certified: Height::ZERO,
+        arriving: None,
+        accused: Vec::new(),
+    }
+}

@@ -1,0 +1,175 @@
+//! Logging to standard error, with a filter that can be changed while the process runs.
+//!
+//! A filter that cannot be parsed changes nothing.
+
+mod queue;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{fmt, io};
+
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::reload::Handle;
+
+pub(crate) use self::queue::dropped_lines;
+pub use self::queue::{flush, print_line};
+use crate::config::{ConfigFile, LogFormat};
+
+/// Longest filter, bytes.
+pub const MAX_FILTER_BYTES: usize = 1024;
+
+/// Why a filter was not taken.
+#[derive(Debug, thiserror::Error)]
+pub enum LogError {
+    /// It is none.
+    #[error(
+        "'{filter}' is no log filter: {message}. Write a level (info), or levels by module (info,quipu_node=debug)"
+    )]
+    Filter {
+        /// As it was given, cut to a length that fits into a line.
+        filter: String,
+        /// What is wrong.
+        message: String,
+    },
+    /// The process has logs already.
+    #[error("logs could not be set up: {0}")]
+    SetUp(String),
+}
+
+/// Puts a filter in place of the one in force.
+type Reload = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
+
+/// Which logs are written. Cheap to clone; all clones speak of the same logs.
+#[derive(Clone)]
+pub struct LogFilter(Arc<Inner>);
+
+struct Inner {
+    now: Mutex<String>,
+    reload: Reload,
+}
+
+impl fmt::Debug for LogFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("LogFilter").field(&self.now()).finish()
+    }
+}
+
+impl LogFilter {
+    /// Starts logging to standard error. `filter` overrides that of the configuration. The thread that logs a line
+    /// writes it, and blocks if standard error does; see [`Self::begin_queued`].
+    ///
+    /// # Errors
+    /// If the filter is invalid, or logging was started before.
+    pub fn begin(config: &ConfigFile, filter: Option<&str>) -> Result<Self, LogError> {
+        Self::install(config, filter, io::stderr)
+    }
+
+    /// Like [`Self::begin`], but log lines and panic messages go through a bounded queue, so logging never blocks.
+    /// Call [`flush`] before the process exits.
+    ///
+    /// # Errors
+    /// If the filter is invalid, logging was started before, or no thread can be started.
+    pub fn begin_queued(config: &ConfigFile, filter: Option<&str>) -> Result<Self, LogError> {
+        queue::start().map_err(|error| LogError::SetUp(error.to_string()))?;
+        let logs = Self::install(config, filter, || queue::LineWriter)?;
+        queue::capture_panics();
+        Ok(logs)
+    }
+
+    fn install<W>(config: &ConfigFile, filter: Option<&str>, writer: W) -> Result<Self, LogError>
+    where
+        W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
+    {
+        let text = filter.unwrap_or(&config.log);
+        let logs = tracing_subscriber::fmt()
+            .with_env_filter(read(text)?)
+            // It would report a failed write with `eprintln!`, which panics if that fails too.
+            .log_internal_errors(false)
+            .with_writer(writer)
+            .with_ansi(false);
+        let (begun, reload) = match config.log_format {
+            LogFormat::Text => {
+                let logs = logs.with_filter_reloading();
+                let reload = reloading(logs.reload_handle());
+                (logs.try_init(), reload)
+            }
+            LogFormat::Json => {
+                let logs = logs.json().with_filter_reloading();
+                let reload = reloading(logs.reload_handle());
+                (logs.try_init(), reload)
+            }
+        };
+        begun.map_err(|error| LogError::SetUp(error.to_string()))?;
+        Ok(Self::new(text, reload))
+    }
+
+    fn new(text: &str, reload: Reload) -> Self {
+        let now = Mutex::new(text.to_owned());
+        Self(Arc::new(Inner { now, reload }))
+    }
+
+    /// The filter in force.
+    #[must_use]
+    pub fn now(&self) -> String {
+        self.lock().clone()
+    }
+
+    /// Puts another in its place, until it is changed again or the process ends.
+    ///
+    /// # Errors
+    /// Where it is none: the one in force stays.
+    pub fn set(&self, text: &str) -> Result<(), LogError> {
+        let filter = read(text)?;
+        // Held while it is put in place, so that what is told is what holds.
+        let mut now = self.lock();
+        (self.0.reload)(filter).map_err(LogError::SetUp)?;
+        text.clone_into(&mut now);
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, String> {
+        self.0.now.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn reloading<S: 'static>(handle: Handle<EnvFilter, S>) -> Reload {
+    Box::new(move |filter| handle.reload(filter).map_err(|error| error.to_string()))
+}
+
+fn read(text: &str) -> Result<EnvFilter, LogError> {
+    let wrong = |message: String| LogError::Filter {
+        filter: text.chars().take(80).collect(),
+        message,
+    };
+    if text.trim().is_empty() {
+        return Err(wrong("it is empty".to_owned()));
+    }
+    if text.len() > MAX_FILTER_BYTES {
+        return Err(wrong(format!("it has more than {MAX_FILTER_BYTES} bytes")));
+    }
+    EnvFilter::try_new(text).map_err(|error| wrong(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filter_that_is_none_changes_nothing() {
+        let seen = Arc::new(Mutex::new(Vec::new()));
+        let told = Arc::clone(&seen);
+        let reload: Reload = Box::new(move |filter: EnvFilter| {
+            told.lock().unwrap().push(filter.to_string());
+            Ok(())
+        });
+        let filter = LogFilter::new("info", reload);
+        for wrong in ["", " ", "quipu_node=loud", &"a,".repeat(MAX_FILTER_BYTES)] {
+            let error = filter.set(wrong).unwrap_err().to_string();
+            assert!(error.len() < 400, "{error}");
+            assert_eq!(filter.now(), "info");
+        }
+        filter.set("warn,quipu_node=debug").unwrap();
+        assert_eq!(filter.now(), "warn,quipu_node=debug");
+        assert_eq!(seen.lock().unwrap().len(), 1);
+    }
+}

@@ -1,0 +1,122 @@
+//! Keeps which transactions this node has verified lately, so that a signature is checked once from admission to block;
+//! and how long that took.
+//!
+//! Invariant: an id does not cover its signature, so both must be equal to count as verified. Two generations bound the
+//! memory: when the young one is full it becomes the old one.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use quipu_crypto::id::TransactionId;
+use quipu_crypto::signature::{Signature, SignedHash};
+use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
+
+use crate::limits::REMEMBERED_TRANSACTIONS;
+use crate::validation::signature_pool::Checkers;
+
+#[derive(Debug, Default)]
+struct Generations {
+    young: HashMap<TransactionId, Signature>,
+    old: HashMap<TransactionId, Signature>,
+}
+
+/// Shared between admission and inspection.
+#[derive(Debug, Default)]
+pub struct VerifiedMemory {
+    checkers: Checkers,
+    generations: Mutex<Generations>,
+    signatures: AtomicU64,
+    nanos: AtomicU64,
+}
+
+impl VerifiedMemory {
+    /// Nothing is verified yet; `checkers` will do it.
+    #[must_use]
+    pub fn with(checkers: Checkers) -> Self {
+        Self {
+            checkers,
+            ..Self::default()
+        }
+    }
+
+    /// Whether every one of `claims` is good. Remembers nothing: blocks are remembered as a whole.
+    #[must_use]
+    pub fn are_good(&self, claims: &[SignedHash]) -> bool {
+        self.checkers.are_good(claims)
+    }
+
+    /// Verifies many at once, and remembers those whose signatures are their senders'.
+    #[must_use]
+    pub fn verify_all(
+        &self,
+        transactions: Vec<SignedTransaction>,
+    ) -> Vec<Result<VerifiedTransaction, SignedTransaction>> {
+        let begun = Instant::now();
+        let verdicts = self.checkers.verify_all(transactions);
+        let (count, took) = (u64::try_from(verdicts.len()), u64::try_from(begun.elapsed().as_nanos()));
+        self.signatures.fetch_add(count.unwrap_or(0), Ordering::Relaxed);
+        self.nanos.fetch_add(took.unwrap_or(0), Ordering::Relaxed);
+        let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        for transaction in verdicts.iter().flatten() {
+            if generations.young.len() >= REMEMBERED_TRANSACTIONS {
+                generations.old = std::mem::take(&mut generations.young);
+            }
+            generations.young.insert(transaction.id(), *transaction.signature());
+        }
+        drop(generations);
+        verdicts
+    }
+
+    /// How many signatures were verified since the start, and how long that took in all.
+    #[must_use]
+    pub fn spent(&self) -> (u64, Duration) {
+        let took = Duration::from_nanos(self.nanos.load(Ordering::Relaxed));
+        (self.signatures.load(Ordering::Relaxed), took)
+    }
+
+    /// Which of these are known to be verified, signature included.
+    #[must_use]
+    pub fn known(&self, transactions: &[&SignedTransaction]) -> Vec<bool> {
+        let generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        transactions
+            .iter()
+            .map(|transaction| {
+                let remembered = generations
+                    .young
+                    .get(&transaction.id())
+                    .or_else(|| generations.old.get(&transaction.id()));
+                remembered == Some(transaction.signature())
+            })
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::validation::signature_pool::tests::{forged, signed};
+
+    #[test]
+    fn a_verdict_holds_for_one_signature_and_a_bad_one_is_never_remembered() {
+        let (memory, good) = (VerifiedMemory::default(), signed(0));
+        let bad = forged(&good);
+        assert_eq!(good.id(), bad.id());
+        assert!(memory.verify_all(vec![bad.clone()])[0].is_err());
+        assert_eq!(memory.known(&[&good, &bad]), [false, false]);
+        assert!(memory.verify_all(vec![good.clone()])[0].is_ok());
+        assert_eq!(memory.known(&[&good, &bad]), [true, false]);
+    }
+
+    #[test]
+    fn a_verdict_outlives_one_generation_and_not_two() {
+        let (memory, first) = (VerifiedMemory::default(), signed(0));
+        let others: Vec<_> = (1..=REMEMBERED_TRANSACTIONS).map(signed).collect();
+        drop(memory.verify_all(vec![first.clone()]));
+        for is_known in [true, false] {
+            drop(memory.verify_all(others.clone()));
+            assert_eq!(memory.known(&[&first]), [is_known]);
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Keeps the threads that check large batches of signatures together, for admission and inspection alike.
+//!
+//! Invariant: the verdicts are those of one thread. Where there are no such threads, whoever asks does all the work.
+
+use quipu_crypto::signature::{self, SignedHash};
+use quipu_ledger::rules::signatures::BATCH;
+use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
+use rayon::prelude::*;
+use rayon::{ThreadPool, ThreadPoolBuilder};
+
+/// Fewer signatures than this are checked sooner than a sleeping thread wakes, and a batch of few saves little.
+const WORTH: usize = 128;
+
+/// Threads that check signatures together; by default none.
+#[derive(Debug, Default)]
+pub struct Checkers(Option<ThreadPool>);
+
+impl Checkers {
+    /// One for every two cores: the others are for execution, the log and the network. On one or two cores there are
+    /// none, for admission and inspection have a thread each already.
+    #[must_use]
+    pub fn for_this_machine() -> Self {
+        Self::new(std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)))
+    }
+
+    /// So many; none for one. Nor where the system gives none: then all goes on, more slowly.
+    #[must_use]
+    pub fn new(threads: usize) -> Self {
+        if threads <= 1 {
+            return Self::default();
+        }
+        let pool = ThreadPoolBuilder::new()
+            .num_threads(threads)
+            .thread_name(|number| format!("check-{number}"))
+            .build();
+        Self(
+            pool.inspect_err(|error| tracing::warn!(%error, "signatures are checked by one thread at a time"))
+                .ok(),
+        )
+    }
+
+    /// Whether every one of `claims` is good; true for none.
+    #[must_use]
+    pub fn are_good(&self, claims: &[SignedHash]) -> bool {
+        match &self.0 {
+            Some(pool) if claims.len() >= 2 * WORTH => {
+                let part = part(claims.len(), pool);
+                pool.install(|| claims.par_chunks(part).all(signature::verify_batch))
+            }
+            _ => claims.chunks(BATCH).all(signature::verify_batch),
+        }
+    }
+
+    /// Verifies each of `transactions`, in their order.
+    #[must_use]
+    pub fn verify_all(
+        &self,
+        transactions: Vec<SignedTransaction>,
+    ) -> Vec<Result<VerifiedTransaction, SignedTransaction>> {
+        let Some(pool) = self.0.as_ref().filter(|_| transactions.len() >= 2 * WORTH) else {
+            return VerifiedTransaction::verify_all(transactions);
+        };
+        let part = part(transactions.len(), pool);
+        let parts = transactions.into_par_iter().chunks(part);
+        pool.install(|| parts.flat_map_iter(VerifiedTransaction::verify_all).collect())
+    }
+}
+
+/// How many of `count` one thread takes at a time.
+fn part(count: usize, pool: &ThreadPool) -> usize {
+    count.div_ceil(pool.current_num_threads().max(1)).clamp(WORTH, BATCH)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use quipu_crypto::hash::Hash;
+    use quipu_crypto::id::{NetworkId, TimeMs};
+    use quipu_crypto::key::SecretKey;
+    use quipu_ledger::operation::{Namespace, Operation};
+    use quipu_ledger::transaction::TransactionBody;
+
+    use super::*;
+
+    pub(crate) fn signed(number: usize) -> SignedTransaction {
+        let sender = SecretKey::from_seed([u8::try_from(number % 7).unwrap(); 32]);
+        let body = TransactionBody {
+            version: 1,
+            network: NetworkId(Hash::ZERO),
+            sender: sender.public(),
+            nonce: [0; 16],
+            expires_at: TimeMs(1),
+            operations: vec![Operation::Put {
+                namespace: Namespace::new("default").unwrap(),
+                key: number.to_be_bytes().to_vec(),
+                value: Vec::new(),
+            }],
+            memo: Vec::new(),
+        };
+        SignedTransaction::sign(body, &sender).unwrap()
+    }
+
+    /// The same id under a signature that is none.
+    pub(crate) fn forged(transaction: &SignedTransaction) -> SignedTransaction {
+        let mut bytes = transaction.bytes().to_vec();
+        *bytes.last_mut().unwrap() ^= 1;
+        SignedTransaction::decode(bytes).unwrap()
+    }
+
+    #[test]
+    fn many_threads_find_the_one_bad_signature_wherever_it_is() {
+        let good: Vec<SignedTransaction> = (0..700).map(signed).collect();
+        for checkers in [Checkers::default(), Checkers::new(3)] {
+            for count in [0, 1, 255, 256, 257, 700] {
+                let claims: Vec<_> = good.iter().take(count).map(SignedTransaction::signed_hash).collect();
+                assert!(checkers.are_good(&claims), "{count}");
+            }
+            for bad in [0, 233, 234, 350, 467, 699] {
+                let mut all = good.clone();
+                all[bad] = forged(&all[bad]);
+                let claims: Vec<_> = all.iter().map(SignedTransaction::signed_hash).collect();
+                assert!(!checkers.are_good(&claims), "{bad}");
+                for (at, verdict) in checkers.verify_all(all.clone()).into_iter().enumerate() {
+                    let given = &all[at];
+                    assert_eq!(verdict.is_ok(), at != bad, "{at}");
+                    assert!(
+                        verdict.map_or_else(|found| found == *given, |found| *found == *given),
+                        "their order"
+                    );
+                }
+            }
+        }
+    }
+}
