@@ -5,6 +5,8 @@ pub(crate) mod evidence;
 #[cfg(feature = "store")]
 pub(crate) mod historical;
 #[cfg(feature = "store")]
+pub(crate) mod membership;
+#[cfg(feature = "store")]
 pub(crate) mod receipt;
 #[cfg(feature = "store")]
 pub(crate) mod state;

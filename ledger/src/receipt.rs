@@ -6,8 +6,6 @@
 
 mod certified_header;
 mod error;
-#[cfg(feature = "store")]
-mod membership;
 mod verified;
 mod voter_transitions;
 

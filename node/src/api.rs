@@ -2,5 +2,4 @@
 
 pub mod admin;
 pub mod http;
-pub mod reload;
 pub mod service;

@@ -13,9 +13,9 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
-use quipu_node::api::reload::Reloader;
 use quipu_node::config::{CONFIG_FILE, ConfigFile, NEXT_PUBLIC_FILE, PUBLIC_FILE, node_dir};
 use quipu_node::event_loop::Ended;
+use quipu_node::start::reload::Reloader;
 use quipu_node::telemetry::logging;
 use quipu_node::telemetry::logging::LogFilter;
 use quipu_node::{network, start};

@@ -6,6 +6,7 @@ pub(crate) mod admin;
 mod extra;
 pub mod http;
 pub mod node_dir;
+pub(crate) mod proxy;
 pub mod staging;
 mod text;
 mod timing;

@@ -9,6 +9,7 @@ mod components;
 pub mod force_recover;
 mod identity;
 pub mod load;
+pub mod reload;
 mod rollback_check;
 mod state_sync;
 mod syncing_service;
@@ -30,7 +31,6 @@ use crate::api::admin::health::Health;
 use crate::api::admin::systemd::Supervised;
 use crate::api::http;
 use crate::api::http::HttpError;
-use crate::api::reload::SharedCredentials;
 use crate::clock::{SystemEntropy, Ticks};
 use crate::config::node_dir::InitError;
 use crate::config::{
@@ -38,6 +38,7 @@ use crate::config::{
 };
 use crate::event_loop::Ended;
 use crate::network::NetworkError;
+use crate::start::reload::SharedCredentials;
 use crate::storage::watermark::WatermarkError;
 use crate::telemetry::logging::LogFilter;
 

@@ -7,6 +7,7 @@
 mod cli;
 mod commands;
 mod error;
+pub(crate) mod input;
 mod output;
 pub(crate) mod records;
 mod rpc;

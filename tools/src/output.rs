@@ -5,6 +5,7 @@
 //! reader has gone, and nothing panics then.
 
 pub(crate) mod atomic_file;
+pub(crate) mod describe;
 pub(crate) mod format;
 pub(crate) mod progress;
 

@@ -12,7 +12,7 @@
 )]
 
 #[expect(dead_code, reason = "nobody is told apart here")]
-#[path = "../../src/network/identity.rs"]
+#[path = "../../client/src/transport/tls.rs"]
 mod identity;
 mod ledger;
 #[path = "../../../ledger/tests/it/network/mod.rs"]

@@ -21,7 +21,6 @@ mod openapi;
 mod operation;
 mod params;
 pub(crate) mod problem;
-mod proxy;
 pub(crate) mod rate_limit;
 pub mod routes;
 mod subscriptions;
@@ -54,13 +53,13 @@ use self::credentials::Credentials;
 use self::hash_index::Hashes;
 pub use self::operation::{operations_json, outlines_json};
 use self::problem::{Problem, WRONG_METHOD};
-pub use self::proxy::Proxy;
 use self::rate_limit::Visitors;
 use self::routes::network::Neighbours;
 use self::subscriptions::Feed;
 pub(crate) use self::tls::acceptor;
 use crate::api::service::ClientService;
 use crate::config::http::Settings;
+pub use crate::config::proxy::Proxy;
 
 /// Threads for all of HTTP.
 const THREADS: usize = 2;

@@ -1,7 +1,7 @@
 //! The signals of a running node: SIGTERM and SIGINT stop it, and SIGHUP reloads its settings.
 
 use anyhow::Context as _;
-use quipu_node::api::reload::Reloader;
+use quipu_node::start::reload::Reloader;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Ignores SIGHUP until a handler is installed, and SIGXFSZ, which a log file causes when it reaches `ulimit -f`.

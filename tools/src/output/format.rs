@@ -14,8 +14,8 @@ use quipu_ledger::operation::{Namespace, Version};
 use quipu_node::config::Contact;
 use serde_json::{Value, json};
 
-use crate::commands::data::tx::describe::quoted;
 use crate::error::Failure;
+use crate::output::describe::quoted;
 
 /// Bytes in JSON: text, or `{"hex": "..."}`.
 pub(crate) fn bytes_json(bytes: &[u8]) -> Value {

@@ -14,10 +14,9 @@ use quipu_node::api::http::operations_json;
 use serde_json::{Value, json};
 
 use crate::cli::Global;
-use crate::commands::data::tx::describe;
 use crate::error::Failure;
-use crate::output::Output;
 use crate::output::format::{bytes_json, with};
+use crate::output::{Output, describe};
 use crate::rpc::certification;
 
 /// Get and verify receipts, which prove a transaction to third parties offline.

@@ -1,8 +1,5 @@
 //! Keeps `block show`: one block of the chain, and how blocks look in output.
 
-mod fetch;
-mod origin;
-
 use clap::{Args, Subcommand};
 use quipu_client::protocol::{Answer, Call, Receipt};
 use quipu_crypto::id::Height;
@@ -11,13 +8,13 @@ use quipu_ledger::operation::Version;
 use quipu_ledger::result::Outcome;
 use serde_json::{Value, json};
 
-pub(crate) use self::fetch::Origins;
-pub(crate) use self::origin::Origin;
-use self::origin::short_list;
 use crate::cli::{Global, Identity};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::output::format::{time_text, with};
+pub(crate) use crate::rpc::origin::Origin;
+pub(crate) use crate::rpc::origin::fetch::Origins;
+use crate::rpc::origin::short_list;
 use crate::rpc::recoveries;
 use crate::session::{READ_TIMEOUT, Session, unexpected};
 

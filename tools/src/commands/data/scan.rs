@@ -13,9 +13,9 @@ use serde_json::json;
 use crate::cli::Global;
 use crate::commands::audit::proof::{Proven, Proving, not_yet};
 use crate::commands::data::get::{Reading, entry_json};
-use crate::commands::data::tx::describe::quoted;
 use crate::error::{Exit, Failure};
 use crate::output::Output;
+use crate::output::describe::quoted;
 use crate::output::format::{bytes_json, read_bytes, with};
 use crate::session::{READ_TIMEOUT, Session};
 

@@ -5,9 +5,7 @@
 
 mod apply;
 mod delete;
-pub(crate) mod describe;
 mod import;
-pub(crate) mod input;
 mod key_order;
 mod pipeline;
 mod put;
@@ -65,7 +63,7 @@ pub(crate) fn receipt_json(receipt: &Receipt) -> Value {
         "id": receipt.id.to_string(),
         "status": if reason.is_none() { "applied" } else { "failed" },
         "reason": reason,
-        "failed_operation": describe::failed_operation(receipt.outcome).map(|index| index.to_string()),
+        "failed_operation": crate::output::describe::failed_operation(receipt.outcome).map(|index| index.to_string()),
         "height": receipt.version.height.to_string(),
         "position": receipt.version.position.to_string(),
         "block": receipt.block.to_string(),
@@ -83,7 +81,8 @@ pub(crate) fn receipt_text(receipt: &Receipt) -> String {
 
 /// Like [`receipt_text`], followed by the operation that failed.
 fn outcome_text(receipt: &Receipt, operations: &[Operation]) -> String {
-    receipt_text(receipt) + &describe::suffix(describe::failed_operation(receipt.outcome), operations)
+    receipt_text(receipt)
+        + &crate::output::describe::suffix(crate::output::describe::failed_operation(receipt.outcome), operations)
 }
 
 /// What is told of it where standard output cannot be written.
@@ -110,7 +109,7 @@ fn without_effect(receipt: &Receipt, operations: &[Operation]) -> Result<(), Fai
     let text = format!(
         "transaction {} had no effect: {}",
         receipt.id,
-        describe::reason(reason, operations)
+        crate::output::describe::reason(reason, operations)
     );
     let hint = match reason {
         Reason::RequirementFailed { .. } => "read the key again, and decide anew",

@@ -15,10 +15,10 @@ use quipu_ledger::result::Outcome;
 use serde_json::json;
 
 use super::{proven_json, proven_text};
-use crate::commands::data::tx::{describe, input};
 use crate::error::{Exit, Failure};
-use crate::output::Output;
+use crate::input;
 use crate::output::format::{bytes_json, with};
+use crate::output::{Output, describe};
 use crate::rpc::certification::{Demanded, refused};
 use crate::session::offline::Offline;
 

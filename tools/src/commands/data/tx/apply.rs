@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use clap::Args;
 use quipu_ledger::operation::Namespace;
 
-use super::input;
 use super::send::Sending;
 use crate::cli::Global;
 use crate::error::Failure;
+use crate::input;
 use crate::output::Output;
 use crate::output::format::read_namespace;
 

@@ -16,10 +16,10 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::describe;
 use super::key_order::{Order, Ticket};
 use super::signed_file::Writer;
 use crate::error::{Exit, Failure};
+use crate::output::describe;
 use crate::output::progress::Progress;
 use crate::rpc::signer::Signer;
 use crate::rpc::submit::{Fate, settle_as};

@@ -6,11 +6,11 @@ use clap::Args;
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::operation::Operation;
 
-use super::input;
 use super::send::Sending;
 use super::target::Target;
 use crate::cli::Global;
 use crate::error::Failure;
+use crate::input;
 use crate::output::Output;
 use crate::output::format::read_bytes;
 

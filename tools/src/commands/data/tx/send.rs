@@ -13,11 +13,11 @@ use serde_json::json;
 
 use super::signed_file::Writer;
 use super::wait::{Wait, Waited};
-use super::{describe, outcome_text, receipt_done, receipt_json, without_effect};
+use super::{outcome_text, receipt_done, receipt_json, without_effect};
 use crate::cli::{Global, Identity};
 use crate::error::{Exit, Failure};
-use crate::output::Output;
 use crate::output::format::{read_duration, time_text};
+use crate::output::{Output, describe};
 use crate::rpc::chain_time;
 use crate::rpc::signer::Signer;
 use crate::rpc::submit::{Fate, settle_as};

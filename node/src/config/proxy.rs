@@ -58,7 +58,7 @@ impl Proxy {
     ///
     /// Each proxy appends its own peer to `X-Forwarded-For`, and the client can put anything before that. So the list
     /// is read from the end, and only as long as the hop that wrote the entry is trusted.
-    pub(super) fn client(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
+    pub(crate) fn client(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
         let values = headers.get_all("x-forwarded-for").iter().rev();
         let mut entries = values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
         let mut client = peer.to_canonical();

@@ -1,5 +1,7 @@
 //! Who sent an executed transaction, when, and what it does: as JSON and as text.
 
+pub(crate) mod fetch;
+
 use quipu_client::protocol::Receipt;
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::block::Block;
@@ -11,7 +13,8 @@ use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::api::http::{operations_json, outlines_json};
 use serde_json::{Value, json};
 
-use crate::commands::data::tx::{describe, receipt_json};
+use crate::commands::data::tx::receipt_json;
+use crate::output::describe;
 use crate::output::format::{bytes_json, time_text, with};
 
 /// A list in one line of text names at most this many items, and counts the rest.
@@ -20,14 +23,14 @@ const MAX_LISTED: usize = 3;
 /// An executed transaction with the time of its block, and its sender in the membership of that height.
 pub(crate) struct Origin {
     time: TimeMs,
-    pub(super) transaction: SignedTransaction,
+    pub(crate) transaction: SignedTransaction,
     /// `None` if the sender was not a member.
     member: Option<Member>,
 }
 
 impl Origin {
     /// `membership` must be the one in force at `block`.
-    pub(super) fn new(transaction: &SignedTransaction, block: &Block, membership: &Membership) -> Self {
+    pub(crate) fn new(transaction: &SignedTransaction, block: &Block, membership: &Membership) -> Self {
         Self {
             time: block.header().time,
             transaction: transaction.clone(),
@@ -40,7 +43,7 @@ impl Origin {
     }
 
     /// The member's name and organisation, or the key of a sender that was not a member.
-    pub(super) fn sender_text(&self) -> String {
+    pub(crate) fn sender_text(&self) -> String {
         match &self.member {
             Some(member) => in_line(format!("{} ({})", member.name, member.organisation).as_bytes()),
             None => format!("{} (not a member)", self.transaction.body().sender),
@@ -48,7 +51,7 @@ impl Origin {
     }
 
     /// In one line: the operation that failed if there is one, otherwise the first operations.
-    pub(super) fn summary(&self, outcome: Outcome) -> String {
+    pub(crate) fn summary(&self, outcome: Outcome) -> String {
         let index = describe::failed_operation(outcome).and_then(|index| usize::try_from(index).ok());
         let operations = || short_list(self.operations(), ", ", describe::operation);
         match (
@@ -126,7 +129,7 @@ impl Origin {
 }
 
 /// The first few items as text, followed by the number of the others.
-pub(super) fn short_list<T>(items: &[T], separator: &str, text: impl Fn(&T) -> String) -> String {
+pub(crate) fn short_list<T>(items: &[T], separator: &str, text: impl Fn(&T) -> String) -> String {
     let mut parts: Vec<String> = items.iter().take(MAX_LISTED).map(text).collect();
     match items.len().saturating_sub(MAX_LISTED) {
         0 => {}

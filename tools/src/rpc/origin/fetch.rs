@@ -12,7 +12,7 @@ use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::Version;
 
-use super::{Executed, Origin};
+use crate::commands::data::block::{Executed, Origin};
 use crate::error::{Exit, Failure};
 use crate::session::Session;
 
@@ -141,7 +141,7 @@ async fn fetch(client: Client, height: Height, wait: Duration) -> Result<Fetched
         let (executed, last) = match client.call(call, wait).await? {
             Answer::Unavailable(Unavailable::NotKnownHere { from }) => return Ok(Fetched::Missing(from)),
             Answer::Unavailable(unavailable) => return Err(unavailable.into()),
-            answer => super::read(answer)?,
+            answer => crate::commands::data::block::read(answer)?,
         };
         match executed {
             Some(executed) => return Ok(Fetched::Block(executed.block)),

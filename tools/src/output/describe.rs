@@ -44,7 +44,7 @@ pub(crate) fn reason(reason: Reason, operations: &[Operation]) -> String {
 }
 
 /// Like [`reason`], for a transaction that a node rejected.
-pub(super) fn rejection(rejection: &Rejection, operations: &[Operation]) -> String {
+pub(crate) fn rejection(rejection: &Rejection, operations: &[Operation]) -> String {
     let index = match rejection {
         Rejection::NotPermitted { operation, .. } => Some(*operation),
         _ => None,
@@ -53,7 +53,7 @@ pub(super) fn rejection(rejection: &Rejection, operations: &[Operation]) -> Stri
 }
 
 /// A space and the operation at `index` in parentheses, or nothing if there is no such operation.
-pub(super) fn suffix(index: Option<u32>, operations: &[Operation]) -> String {
+pub(crate) fn suffix(index: Option<u32>, operations: &[Operation]) -> String {
     let failed = index.and_then(|index| operations.get(usize::try_from(index).ok()?));
     failed
         .map(|failed| format!(" ({})", operation(failed)))

@@ -2,7 +2,7 @@
 
 use quipu_crypto::id::Height;
 
-use super::Certification;
+use crate::receipt::Certification;
 use crate::store::{Store, StoreError};
 
 impl Store {

@@ -19,7 +19,7 @@ pub(crate) fn name(path: &Path) -> String {
 }
 
 /// Reads the whole input. Returns `None`, without reading the rest, if it has more than `max_bytes`.
-pub(super) fn read(path: &Path, max_bytes: usize) -> Result<Option<Vec<u8>>, Failure> {
+pub(crate) fn read(path: &Path, max_bytes: usize) -> Result<Option<Vec<u8>>, Failure> {
     let limit = u64::try_from(max_bytes).unwrap_or(u64::MAX).saturating_add(1);
     let mut bytes = Vec::new();
     consume(path, |input| input.take(limit).read_to_end(&mut bytes))?;
