@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::Namespace;
-use quipu_ledger::store::db::schema::{Family, index_key};
+use quipu_ledger::store::schema::{Family, index_key};
 use quipu_ledger::store::{Store, StoreOptions};
 
 /// Each round times the young store and then the other one. The median of the rounds' ratios is reported.

@@ -18,7 +18,8 @@ mod network;
 use std::time::Instant;
 
 use chain::{Chain, by};
-use quipu_ledger::receipt::{Demands, Reach};
+use quipu_ledger::prover::Reach;
+use quipu_ledger::receipt::Demands;
 
 fn main() {
     let mut numbers = std::env::args().filter_map(|word| word.parse::<u64>().ok());

@@ -17,10 +17,6 @@ use serde_bytes::ByteBuf;
 use crate::block::Block;
 use crate::certificate::Certificate;
 use crate::codec;
-#[cfg(feature = "store")]
-pub use crate::transfer::export::{Blocks, Chain, ChainError};
-#[cfg(feature = "store")]
-pub use crate::transfer::import::{import, read, verify};
 
 /// What an export begins with: what it is, and the version of all that follows.
 pub const EXPORT_TITLE: &[u8; 15] = b"quipu-export 1\n";

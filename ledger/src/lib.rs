@@ -76,6 +76,7 @@ pub mod limits;
 pub mod membership;
 pub mod operation;
 pub mod proof;
+#[cfg(feature = "store")]
 pub mod prover;
 pub mod quorum;
 pub mod range;
@@ -90,6 +91,7 @@ pub mod state;
 pub mod store;
 pub mod sync;
 pub mod transaction;
+#[cfg(feature = "store")]
 pub mod transfer;
 #[cfg(feature = "store")]
 pub mod verify;

@@ -24,10 +24,6 @@ use crate::display::in_line;
 use crate::journal::{Entry, PIECE, Piece, state_root};
 use crate::limits::{MAX_PROOF_BYTES, MAX_PROOF_ENTRIES};
 use crate::operation::{Namespace, Version};
-#[cfg(feature = "store")]
-pub use crate::prover::historical::PastPage;
-#[cfg(feature = "store")]
-pub use crate::prover::state::AssembledProof;
 use crate::receipt::{Certification, Certified, Demands, ReceiptFault};
 use crate::state::{self, StateKey, namespace_prefix, value_hash};
 
@@ -132,7 +128,7 @@ type Answer = (Vec<state::Entry>, Option<Vec<u8>>);
 
 impl Question {
     /// The first key, as the store sorts them, of which something is to be known.
-    fn begins(&self) -> Vec<u8> {
+    pub(crate) fn begins(&self) -> Vec<u8> {
         match self {
             Self::Key(key) => key.as_bytes().to_vec(),
             Self::Prefix {
@@ -149,7 +145,7 @@ impl Question {
     }
 
     /// Whether a key from there on was asked for.
-    fn asks(&self, key: &StateKey) -> bool {
+    pub(crate) fn asks(&self, key: &StateKey) -> bool {
         match self {
             Self::Key(asked) => asked == key,
             Self::Prefix { namespace, prefix, .. } => {

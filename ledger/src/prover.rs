@@ -1,14 +1,15 @@
-//! HEADER
+//! Builds receipts, state proofs and evidence from a store.
+//!
+//! The entry points are methods of [`Store`](crate::store::Store) and its read views. The modules that verify the
+//! results ([`receipt`](crate::receipt), [`proof`](crate::proof) and [`evidence`](crate::evidence)) need no store.
 
-#[cfg(feature = "store")]
-pub(crate) mod evidence;
-#[cfg(feature = "store")]
-pub(crate) mod historical;
-#[cfg(feature = "store")]
-pub(crate) mod membership;
-#[cfg(feature = "store")]
-pub(crate) mod receipt;
-#[cfg(feature = "store")]
-pub(crate) mod state;
-#[cfg(feature = "store")]
+mod evidence;
+mod historical;
+mod membership;
+mod receipt;
+mod state;
 pub(crate) mod voter_path;
+
+pub use self::historical::PastPage;
+pub use self::receipt::{Assembled, Reach};
+pub use self::state::AssembledProof;

@@ -7,7 +7,7 @@
 mod certified_header;
 mod error;
 mod verified;
-mod voter_transitions;
+pub(crate) mod voter_transitions;
 
 pub(crate) use certified_header::Named;
 pub use certified_header::{Attested, Certification, Certified, Change, Footing, Naming, Roll, Signer, Since, Step};
@@ -23,10 +23,6 @@ use crate::block::{Block, Executed};
 use crate::codec::{self, DecodeError};
 use crate::limits::{MAX_RECEIPT_BYTES, MAX_RECEIPT_RESULTS};
 use crate::operation::Version;
-#[cfg(feature = "store")]
-pub use crate::prover::receipt::{Assembled, Reach};
-#[cfg(feature = "store")]
-pub(crate) use crate::prover::voter_path::Way;
 use crate::result::{BlockResults, Outcome, TransactionResult};
 use crate::transaction::SignedTransaction;
 

@@ -16,18 +16,17 @@ mod source;
 use std::io;
 use std::path::PathBuf;
 
-pub use backfill::{Past, PastBlock};
+pub use backfill::Past;
 pub use certified_tip::Outlook;
 pub use chunk::Chunk;
 pub use download::{Arrival, Wanted};
-pub use header_batch::{HeaderLink, HeaderRun, RunFault};
+pub use header_batch::RunFault;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 pub use restore::Assembled;
 pub use source::Image;
 
 use crate::store::{OpenError, StoreError};
-pub use crate::sync::manifest::{Manifest, SignedManifest};
 
 /// What somebody sent that is not true: whoever it was is not to be asked again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

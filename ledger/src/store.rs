@@ -6,10 +6,11 @@
 //! whether a block may be appended to `rules`.
 
 mod checkpoint;
-mod db;
+pub(crate) mod db;
 mod error;
 mod log;
 pub(crate) mod replay;
+pub mod schema;
 pub(crate) mod state;
 
 use std::path::Path;
@@ -21,7 +22,6 @@ use db::blob_gc::Reclaimer;
 use db::compactor::Compactor;
 pub use db::options::StoreOptions;
 pub(crate) use db::scan::{Scan, ScanSource};
-use db::schema::{FORMAT_VERSION, Family, meta};
 pub use db::stats::Load;
 use db::{Database, Durability, Mode};
 pub(crate) use error::is_environmental;
@@ -37,6 +37,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Incarnation, NetworkId, TimeMs};
 pub(crate) use replay::write_only::{Counts, Unread};
 use rocksdb::WriteBatch;
+use schema::{FORMAT_VERSION, Family, meta};
 pub(crate) use state::batch::{Known, Record, Records};
 pub use state::exec_pool::Workers;
 pub use state::executor::{ExecutedBlock, Executor};
@@ -162,8 +163,8 @@ impl Store {
             }
             None => return Err(OpenError::NoStore { dir: dir() }),
         }
-        let network = read_meta(&database, meta::NETWORK, db::schema::decode_hash)?;
-        let incarnation = read_meta(&database, meta::INCARNATION, db::schema::decode_incarnation)?;
+        let network = read_meta(&database, meta::NETWORK, schema::decode_hash)?;
+        let incarnation = read_meta(&database, meta::INCARNATION, schema::decode_incarnation)?;
         let executed = read_executed(&database)?.map_or(Height::ZERO, |executed| executed.height);
         let log::repair::End { tip, damaged } = log::repair::read_end(&database, executed)?;
         if damaged && database.is_writable() {

@@ -1,6 +1,7 @@
-//! HEADER
+//! Moves a whole chain between a store and an export file, whose format is in [`export`](crate::export).
 
-#[cfg(feature = "store")]
-pub(crate) mod export;
-#[cfg(feature = "store")]
-pub(crate) mod import;
+mod export;
+mod import;
+
+pub use self::export::{Blocks, Chain, ChainError};
+pub use self::import::{import, read, verify};

@@ -46,7 +46,7 @@ pub use source::{RawBlock, Source};
 use crate::block::Block;
 use crate::membership::Membership;
 use crate::rules::ChainTip;
-use crate::snapshot::SignedManifest;
+use crate::sync::SignedManifest;
 
 /// Verifies the copy in `dir`, which is a node's directory or its data directory, against the block that its genesis
 /// file makes. The report says what is wrong; an error says that nothing was verified.

@@ -4,8 +4,8 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
-use quipu_client::client::{Client, ClientSettings, KnownNetwork, ReadOptions};
 use quipu_client::protocol::{Answer, Call, Consistency};
+use quipu_client::{Client, ClientSettings, KnownNetwork, ReadOptions};
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::{key_file, random};
 use quipu_genesis::ceremony;

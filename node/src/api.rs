@@ -1,4 +1,4 @@
-//! HEADER
+//! The interfaces that a node serves: the QUIC client service, the HTTP API and the admin server.
 
 pub mod admin;
 pub mod http;

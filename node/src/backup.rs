@@ -11,51 +11,20 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
-use quipu_client::protocol::{Answer, Unavailable};
-use quipu_crypto::id::{BlockId, Height, Slot};
+use quipu_client::protocol::{Answer, BackupState, Unavailable};
+use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::Items;
 use quipu_ledger::membership::Organisation;
 use quipu_ledger::store::{Store, StoreError};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use self::create::Folder;
 pub use self::restore::{RestoreError, Restored, restore};
-use crate::api::service::AWAIT_WAIT;
 use crate::clock;
 use crate::config::ConfigFile;
-use crate::storage::scrubber;
+use crate::limits::AWAIT_WAIT;
 use crate::telemetry::status::SharedStatus;
-
-/// How far a backup is.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum BackupState {
-    /// It is being made.
-    Running {
-        /// Bytes of it that have been read again and described.
-        done: u64,
-        /// Bytes that it has, once that is known.
-        total: u64,
-    },
-    /// It is there.
-    Made {
-        /// Its folder, on the node's machine.
-        dir: String,
-        /// The last block in it.
-        tip: BlockId,
-        /// The last height executed in it.
-        executed: Height,
-        /// The height of the newest certificate in it; 0 for none.
-        certified: Height,
-        /// Its files.
-        files: u64,
-        /// Their bytes.
-        bytes: u64,
-    },
-    /// There is none, and why.
-    Failed(String),
-}
 
 /// Makes backups of a running node. Cheap to clone.
 #[derive(Clone)]
@@ -133,7 +102,7 @@ impl Backups {
     fn spawn(&self, id: [u8; 16]) {
         let inner = Arc::clone(&self.0);
         let work = move || {
-            scrubber::be_least_urgent();
+            crate::priority::be_least_urgent();
             let state = inner.make(id);
             inner.tell(id, state);
         };

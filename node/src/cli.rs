@@ -14,11 +14,11 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
 use quipu_node::config::{CONFIG_FILE, ConfigFile, NEXT_PUBLIC_FILE, PUBLIC_FILE, node_dir};
-use quipu_node::event_loop::Ended;
+use quipu_node::inbox::Ended;
+use quipu_node::start;
 use quipu_node::start::reload::Reloader;
 use quipu_node::telemetry::logging;
 use quipu_node::telemetry::logging::LogFilter;
-use quipu_node::{network, start};
 
 use self::docs::{Completions, Man};
 use self::recover::Recover;

@@ -2,11 +2,12 @@
 //!
 //! Order: flag, environment, file, default. Unknown fields are errors: a mistyped name must not be ignored.
 
-pub(crate) mod admin;
+mod admin;
 mod extra;
 pub mod http;
 pub mod node_dir;
-pub(crate) mod proxy;
+mod proxy;
+mod scrub;
 pub mod staging;
 mod text;
 mod timing;
@@ -14,18 +15,16 @@ mod timing;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use quipu_client::client::Endpoint;
-use quipu_crypto::id::Slot;
-use quipu_crypto::key::PublicKey;
+use quipu_client::Contact;
 use quipu_ledger::limits::MIN_FREE_BYTES;
 use quipu_ledger::store::StoreOptions;
 use serde::{Deserialize, Serialize};
 
+pub use self::admin::Operations;
 pub use self::extra::ExtraSections;
+pub use self::proxy::Proxy;
+pub use self::scrub::Pace;
 pub use self::timing::Timing;
-use crate::api::admin::Operations;
-use crate::api::http;
-use crate::storage::scrubber::Pace;
 
 /// Name of the configuration in a node's directory.
 pub const CONFIG_FILE: &str = "node.toml";
@@ -81,49 +80,10 @@ pub struct ConfigFile {
     pub history: History,
     /// The HTTP API and the explorer; none where the section is left away.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub http: Option<crate::config::http::Settings>,
+    pub http: Option<http::Settings>,
     /// What operators can ask over HTTP.
     #[serde(default)]
     pub operations: Operations,
-}
-
-/// A node as it is written down by hand. It is asked who takes part now; nothing else is believed of it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct Contact {
-    key: PublicKey,
-    address: String,
-}
-
-impl Contact {
-    /// As clients reach it.
-    #[must_use]
-    pub fn endpoint(&self) -> Endpoint {
-        Endpoint {
-            slot: Slot::ZERO,
-            name: self.address.clone(),
-            address: self.address.clone(),
-            key: self.key,
-        }
-    }
-}
-
-impl TryFrom<String> for Contact {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        let wrong = || format!("'{text}' is no contact: write KEY@host:port, the key as `quipu node list` shows it");
-        let (key, address) = text.split_once('@').ok_or_else(wrong)?;
-        let key = key.parse().map_err(|_| wrong())?;
-        let address = address.to_owned();
-        Ok(Self { key, address })
-    }
-}
-
-impl From<Contact> for String {
-    fn from(contact: Contact) -> Self {
-        format!("{}@{}", contact.key, contact.address)
-    }
 }
 
 /// How logs are written.

@@ -27,8 +27,7 @@ use tokio::sync::oneshot;
 use crate::clock::{self, SystemEntropy, Ticks};
 use crate::event_loop::durability_barrier::Gate;
 use crate::evidence::equivocation::Suspicion;
-use crate::inbox::Mail;
-pub use crate::inbox::{Inbox, RunEvent};
+use crate::inbox::{Ended, Inbox, Mail, RunEvent};
 use crate::limits::{ADMIT_AGAIN_MS, SUBMIT_WAIT, TICK_MS};
 use crate::membership::{Place, Roll, Standing};
 use crate::mempool::admission;
@@ -112,15 +111,6 @@ pub struct Runner {
 struct Stopping {
     until: u64,
     reason: Result<Ended, String>,
-}
-
-/// How a node ended that did not break.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
-    /// It was told to.
-    Stopped,
-    /// It is to be started again at once: the network knows it by its next key.
-    BeginsAgain,
 }
 
 /// How long a stopping leader waits for another to take over, ms.

@@ -23,8 +23,8 @@ use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::Block;
 use quipu_ledger::evidence::{Evidence, Guilty, Lie, Overruled, Said, SignedHeader};
 use quipu_ledger::rules::Ancestors;
-use quipu_ledger::snapshot::SignedManifest;
 use quipu_ledger::store::{Store, StoreError};
+use quipu_ledger::sync::SignedManifest;
 
 use crate::evidence::equivocation::Suspicion;
 use crate::telemetry::status::SharedStatus;

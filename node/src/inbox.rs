@@ -10,7 +10,6 @@ use crossbeam_channel::{Receiver, Select};
 use quipu_ledger::membership::SignedRequest;
 use tokio::sync::oneshot;
 
-use crate::event_loop::Ended;
 use crate::evidence::equivocation::Suspicion;
 use crate::limits::EVENTS_AT_ONCE;
 use crate::mempool::admission::Admitted;
@@ -85,6 +84,15 @@ impl Inbox {
         }
         Some(mail)
     }
+}
+
+/// How a node ended that did not break.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ended {
+    /// It was told to.
+    Stopped,
+    /// It is to be started again at once: the network knows it by its next key.
+    BeginsAgain,
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quipu_client::protocol::RETRY_AFTER_MS;
 use quipu_consensus::engine::Settings;
 use quipu_ledger::limits::{BLOCK_CUT_BYTES, MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS, MAX_TRANSACTION_BYTES};
 
@@ -41,8 +42,6 @@ pub const WAITING_ROOM: Room = Room {
 pub const FORWARD_AGAIN_MS: u64 = 1_000;
 /// Most bytes of transactions in one forwarded frame.
 pub const FORWARD_FRAME_BYTES: usize = 512 * 1024;
-/// When a busy node should be tried again at the earliest, ms.
-pub const RETRY_AFTER_MS: u64 = 50;
 /// And at the latest, ms: what waits before the door may go faster than it did.
 pub const RETRY_AFTER_MOST_MS: u64 = 1_000;
 
@@ -148,3 +147,6 @@ const _: () = assert!(
 const fn is_shared(room: Room) -> bool {
     room.bytes >= 64 * MAX_TRANSACTION_BYTES && room.items >= 1024
 }
+
+/// Longest that a call which [waits](Call::waits) does so.
+pub(crate) const AWAIT_WAIT: Duration = Duration::from_secs(5);

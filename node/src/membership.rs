@@ -12,13 +12,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quipu_client::Contact;
 use quipu_consensus::engine::Role;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::membership::{Membership, Node, NodeRole};
 use tokio::sync::watch;
 
-use crate::config::Contact;
 use crate::network::{Directory, PeerAddress};
 use crate::telemetry::status;
 

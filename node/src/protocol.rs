@@ -1,4 +1,4 @@
-//! HEADER
+//! The messages between nodes, and the adapters that connect them to the Raft engine and to callers.
 
 pub mod block;
 pub mod peer;

@@ -40,7 +40,6 @@ use self::execution_quorum::Agreement;
 use self::follower::Held;
 use self::pending::Waiting;
 use self::proposer::Leading;
-pub(crate) use self::proposer::vote_entries;
 use self::read_index::Reads;
 use self::result_mismatch::Refused;
 use self::tips::Chain;
@@ -48,7 +47,6 @@ use crate::config::Timing;
 use crate::limits::{ENOUGH_TRANSACTIONS, POOL_ROOM};
 use crate::membership::keyring::Keys;
 use crate::mempool::pool::Pool;
-use crate::network;
 use crate::protocol::block::{ChainBlock, to_wire};
 use crate::protocol::peer::PeerFrame;
 
@@ -407,7 +405,7 @@ impl Replica {
                 after,
             } => {
                 let message = self.sign_vote(to, message);
-                let frame = network::encode_frame(&PeerFrame::Engine(to_wire(message)));
+                let frame = crate::protocol::peer::encode_frame(&PeerFrame::Engine(to_wire(message)));
                 out.push(Action::Send {
                     to,
                     session,
@@ -480,7 +478,7 @@ fn frame(to: Slot, session: SessionId, frame: &PeerFrame) -> Action {
         to,
         session,
         class: quipu_consensus::output::Class::Control,
-        frame: network::encode_frame(frame),
+        frame: crate::protocol::peer::encode_frame(frame),
         after: None,
     }
 }

@@ -36,7 +36,7 @@ use crate::config::node_dir::InitError;
 use crate::config::{
     self, ConfigError, ConfigFile, DATA_DIR, ExtraSections, GENESIS_FILE, KEY_FILE, NEXT_KEY_FILE, node_dir,
 };
-use crate::event_loop::Ended;
+use crate::inbox::Ended;
 use crate::network::NetworkError;
 use crate::start::reload::SharedCredentials;
 use crate::storage::watermark::WatermarkError;

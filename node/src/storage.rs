@@ -1,4 +1,4 @@
-//! HEADER
+//! The threads that read and write the disk, and report to the event loop through its inbox.
 
 pub mod corruption;
 pub mod disk_monitor;

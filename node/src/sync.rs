@@ -1,10 +1,9 @@
-//! HEADER
+//! State sync: detecting that a node lags, choosing peers, serving snapshots and backfilling old blocks.
+//!
+//! The download of a snapshot runs before the Raft engine starts, and so belongs to the `start` module.
 
 pub mod backfill;
 pub(crate) mod environment;
 pub mod lag_monitor;
 pub mod peer_set;
 pub mod snapshot_server;
-#[cfg(test)]
-#[allow(clippy::arithmetic_side_effects, reason = "an overflow is a failed test")]
-pub(crate) mod tests;

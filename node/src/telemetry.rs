@@ -1,4 +1,4 @@
-//! HEADER
+//! What a node reports about itself: status, latency of its pipeline stages, and logs.
 
 pub mod latency;
 pub mod logging;

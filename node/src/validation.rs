@@ -32,9 +32,8 @@ use crate::evidence::equivocation::{Suspicion, Witness};
 use crate::evidence::fork::{Contradiction, Others};
 use crate::limits::REMEMBERED_BLOCKS;
 use crate::membership::keyring::listed;
-use crate::protocol::block::{ChainBlock, clip, take_blocks, with_blocks};
+use crate::protocol::block::{ChainBlock, clip, take_blocks, vote_entries, with_blocks};
 use crate::protocol::peer::BlockBytes;
-use crate::replica::vote_entries;
 use crate::validation::signature_cache::VerifiedMemory;
 
 /// Why a message was not passed on.

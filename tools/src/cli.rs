@@ -4,22 +4,18 @@
 //! anything was done. Leaves what each verb takes to the verb's own file.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::ErrorKind;
-use clap::{Args, Parser, Subcommand};
-use quipu_node::config::Contact;
+use clap::{CommandFactory, Parser, Subcommand};
 
+use crate::args::Global;
 use crate::commands::audit::{evidence, export, import, proof, receipt, verify};
 use crate::commands::data::{block, get, history, scan, tx, watch};
 use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
 use crate::commands::ops::{backup, doctor, top};
 use crate::commands::{bench, devnet, docs};
 use crate::error::Failure;
-use crate::output::format::{Contacts, read_contacts, read_duration};
 use crate::output::{Format, Output};
 
 const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 usage, 3 verification failed, 4 not found, \
@@ -33,68 +29,6 @@ pub(crate) struct Cli {
     pub(crate) global: Global,
     #[command(subcommand)]
     pub(crate) command: Command,
-}
-
-/// Options accepted by every subcommand.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct Global {
-    /// Output format. JSON output is one object; errors are then JSON too, on standard error.
-    #[arg(
-        long,
-        global = true,
-        value_enum,
-        default_value_t,
-        env = "QUIPU_OUTPUT",
-        hide_env_values = true
-    )]
-    pub(crate) output: Format,
-    /// The network to use: a directory created by `network up`, or a genesis file.
-    #[arg(
-        long,
-        global = true,
-        value_name = "DIR|FILE",
-        value_parser = path_parser(),
-        env = "QUIPU_NETWORK",
-        hide_env_values = true
-    )]
-    pub(crate) network: Option<PathBuf>,
-    /// A node to ask first, as shown by `quipu node list`. Needed if the nodes of the genesis have moved or are gone.
-    /// KEY is 64 hex digits or a public key file. Can be repeated.
-    #[arg(
-        long = "contact",
-        global = true,
-        value_name = "KEY@HOST:PORT",
-        value_parser = read_contacts,
-        env = "QUIPU_CONTACTS",
-        hide_env_values = true
-    )]
-    pub(crate) contacts: Vec<Contacts>,
-    /// How long to wait for the network (default: 10s for reads, 30s for a transaction, 120s for each transaction of a
-    /// bulk submission).
-    #[arg(long, global = true, value_name = "TIME", value_parser = read_duration)]
-    pub(crate) timeout: Option<Duration>,
-}
-
-impl Global {
-    /// The contacts of every `--contact`.
-    pub(crate) fn contacts(&self) -> Vec<Contact> {
-        self.contacts.iter().flat_map(|contacts| contacts.0.clone()).collect()
-    }
-}
-
-/// The identity used to connect to the network.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct Identity {
-    /// The key file of a member (default for a development network: its client.key).
-    #[arg(
-        id = "identity",
-        long = "key",
-        value_name = "FILE",
-        value_parser = path_parser(),
-        env = "QUIPU_KEY",
-        hide_env_values = true
-    )]
-    pub(crate) key: Option<PathBuf>,
 }
 
 /// The subcommands.
@@ -199,8 +133,8 @@ impl Command {
             Self::Import(verb) => verb.run(*output),
             Self::Backup(verb) => verb.run(global, *output),
             Self::Bench(verb) => verb.run(global, *output),
-            Self::Completions(verb) => verb.run(*output),
-            Self::Man(verb) => verb.run(*output),
+            Self::Completions(verb) => verb.run(Cli::command(), *output),
+            Self::Man(verb) => verb.run(Cli::command(), *output),
         }
     }
 }
@@ -240,11 +174,6 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
             Err(output.usage_exit())
         }
     }
-}
-
-/// Takes an empty path as well: an empty variable of the environment means the same as none.
-pub(crate) fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
-    OsStringValueParser::new().map(PathBuf::from)
 }
 
 /// Whether JSON was asked for, on a command line that could not be read.

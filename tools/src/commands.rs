@@ -1,4 +1,4 @@
-//! HEADER
+//! The subcommands, in groups. `data` and `ops` may use `audit`; no other group uses another.
 
 pub(crate) mod audit;
 pub(crate) mod bench;

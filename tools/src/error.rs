@@ -8,17 +8,16 @@ use std::fmt::Display;
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quipu_client::ClientError;
 use quipu_client::change_request::RequestFileError;
-use quipu_client::client::ClientError;
 use quipu_client::protocol::{ChangeRefusal, CloseCode, Rejection, Unavailable};
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key_file::KeyFileError;
 use quipu_genesis::ReadError;
 use quipu_genesis::ceremony::SignError;
 use quipu_genesis::file::FileError;
+use quipu_genesis::text::write_time;
 use quipu_ledger::codec::DecodeError;
-
-use crate::output::format::time_text;
 
 /// How much clocks differ without anybody having to look.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
@@ -281,6 +280,11 @@ impl From<Unavailable> for Failure {
             _ => failure,
         }
     }
+}
+
+/// A time as RFC 3339.
+pub(crate) fn time_text(time: TimeMs) -> String {
+    write_time(time)
 }
 
 #[cfg(test)]

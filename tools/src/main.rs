@@ -4,6 +4,7 @@
 //! both through `output`; whatever fails ends as a `error::Failure`, which has the exit code and the advice.
 #![forbid(unsafe_code)]
 
+mod args;
 mod cli;
 mod commands;
 mod error;

@@ -7,7 +7,9 @@
 pub(crate) mod atomic_file;
 pub(crate) mod describe;
 pub(crate) mod format;
+pub(crate) mod json;
 pub(crate) mod progress;
+pub(crate) mod table;
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};

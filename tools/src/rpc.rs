@@ -1,7 +1,9 @@
-//! HEADER
+//! Requests to nodes that several commands share.
 
+pub(crate) mod block;
 pub(crate) mod certification;
 pub(crate) mod chain_time;
+pub(crate) mod membership;
 pub(crate) mod origin;
 pub(crate) mod recoveries;
 pub(crate) mod signer;

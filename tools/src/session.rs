@@ -10,18 +10,16 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quipu_client::client::{Client, ClientSettings, Endpoint, KnownNetwork};
 use quipu_client::protocol::{Answer, Call, Consistency, Rejection};
+use quipu_client::{Client, ClientSettings, Contact, Endpoint, KnownNetwork};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Membership;
-use quipu_node::config::Contact;
 use tokio::runtime::Runtime;
 
-use crate::cli::{Global, Identity};
+use crate::args::{Global, Identity};
 use crate::error::{Exit, Failure};
-use crate::session::passphrase;
 
 /// The genesis in a network's directory.
 pub(crate) const GENESIS_FILE: &str = "genesis.toml";

@@ -171,7 +171,7 @@ impl Lie {
     }
 
     /// What was signed, and the signatures.
-    pub(super) fn signed(&self) -> ((Hash, Signature), Option<(Hash, Signature)>) {
+    pub(crate) fn signed(&self) -> ((Hash, Signature), Option<(Hash, Signature)>) {
         let header = |signed: &SignedHeader| (signed.header.hash(), signed.signature);
         let vote = |(vote, signature): &(VoteStatement, Signature)| (vote.hash(), *signature);
         let stored = |(stored, signature): &(CommitStatement, Signature)| (stored.digest(), *signature);

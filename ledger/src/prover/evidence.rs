@@ -12,7 +12,8 @@ use crate::block::{Executed, Header};
 use crate::certificate::Certificate;
 use crate::codec;
 use crate::evidence::{Evidence, FalseResult, Guilty, Held, Lie, OVERRULED_VERSION, Overruled, Proof, SignedHeader};
-use crate::receipt::{Attested, Certification, Footing, Naming, Way};
+use crate::prover::voter_path::Way;
+use crate::receipt::{Attested, Certification, Footing, Naming};
 use crate::store::{Store, StoreError};
 
 impl Store {

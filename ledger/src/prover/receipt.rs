@@ -8,7 +8,8 @@ use quipu_crypto::id::{Height, TransactionId};
 use quipu_crypto::merkle;
 
 use crate::block::{Block, Header};
-use crate::receipt::{Certification, Footing, Naming, RECEIPT_VERSION, Receipt, Since, Way};
+use crate::prover::voter_path::Way;
+use crate::receipt::{Certification, Footing, Naming, RECEIPT_VERSION, Receipt, Since};
 use crate::result::{BlockResults, TransactionResult};
 use crate::store::{BlockDamage, FoundTransaction, ReadView, Store, StoreError};
 use crate::transaction::SignedTransaction;

@@ -240,7 +240,7 @@ impl Roll {
 
 /// Whether a majority of the voters that are `known` is among those who signed a certificate under `later` ones. Keys
 /// count, not slots: whoever has a new key is a stranger.
-pub(super) fn consent(
+pub(crate) fn consent(
     known: &Electorate,
     settled: bool,
     later: &Electorate,

@@ -9,27 +9,14 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
-use serde::{Deserialize, Serialize};
 
 use super::{ArrivalError, Deceit};
 use crate::block::{Block, Executed, Header};
-use crate::codec;
-use crate::limits::MAX_BLOCK_TRANSACTIONS;
 use crate::result::{self, Outcome, TransactionResult};
-use crate::store::db::schema::ResultsRecord;
+use crate::store::schema::ResultsRecord;
 use crate::store::{Gap, PastRecord, Store, StoreError};
+use crate::sync::PastBlock;
 use crate::transaction::SignedTransaction;
-
-/// A block with its results, as they travel.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PastBlock {
-    /// `Block::encode`.
-    #[serde(with = "serde_bytes")]
-    pub block: Vec<u8>,
-    /// One for each transaction, in order.
-    #[serde(deserialize_with = "codec::at_most::<_, _, MAX_BLOCK_TRANSACTIONS>")]
-    pub outcomes: Vec<Outcome>,
-}
 
 impl Store {
     /// Executed blocks from `last` down to `first`, with their results: as many as fit into `max_bytes`, but one.

@@ -9,12 +9,13 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
 use super::download::{chain_tip, committed};
-use super::header_batch::{HeaderRun, Known};
+use super::header_batch::Known;
 use super::{ArrivalError, Deceit};
 use crate::block::Header;
 use crate::membership::Membership;
 use crate::rules::{Ancestors, ChainTip};
 use crate::store::Store;
+use crate::sync::HeaderRun;
 
 /// The certified chain as far as it was shown.
 pub struct Outlook {

@@ -11,7 +11,7 @@ use crate::codec::{self, DecodeError};
 use crate::journal::Entry;
 use crate::limits::{CHUNK_BYTES, FULL_CHUNK_BYTES, MAX_CHUNK_BYTES};
 use crate::state::{StateKey, StoredValue};
-use crate::store::db::schema::{decode_index, decode_state_value};
+use crate::store::schema::{decode_index, decode_state_value};
 
 /// A record takes eight bytes at least.
 const MAX_RECORDS: usize = MAX_CHUNK_BYTES / 8;

@@ -14,15 +14,14 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height};
 use quipu_crypto::key::PublicKey;
 
-use super::backfill::{Past, PastBlock, expect_block, header};
+use super::backfill::{Past, expect_block, header};
 use super::chunk::Chunk;
-use super::header_batch::HeaderRun;
 use super::{ArrivalError, Deceit, failed};
 use crate::block::Block;
 use crate::execute::replay_boundary;
 use crate::rules::ChainTip;
 use crate::store::{BlockDamage, Executor, Gap, LogChange, Store, StoreError, StoreOptions};
-use crate::sync::manifest::SignedManifest;
+use crate::sync::{HeaderRun, PastBlock, SignedManifest};
 
 /// The store in the making.
 const STORE: &str = "store";

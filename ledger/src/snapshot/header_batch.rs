@@ -8,8 +8,6 @@ use std::sync::Arc;
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
-use quipu_crypto::signature::Signature;
-use serde::{Deserialize, Serialize};
 
 use super::backfill::header;
 use crate::block::{Block, BlockError, Header, Kind};
@@ -18,30 +16,9 @@ use crate::codec;
 use crate::limits::{MAX_HEADER_BYTES, MAX_HEADER_RUN, RUN_BYTES};
 use crate::membership::Membership;
 use crate::rules::{Ancestors, ChainTip, Fault, ProposerClaims};
-use crate::store::db::schema::{Family, decode_height_key, height_key};
+use crate::store::schema::{Family, decode_height_key, height_key};
 use crate::store::{Store, StoreError};
-
-/// Headers that follow on each other, and what shows the last of them to be final.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeaderRun {
-    /// In order of height.
-    #[serde(deserialize_with = "codec::at_most::<_, _, MAX_HEADER_RUN>")]
-    pub links: Vec<HeaderLink>,
-    /// Of the last one.
-    pub certificate: Certificate,
-}
-
-/// A header as it travels ahead of its body.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeaderLink {
-    /// Its encoding.
-    #[serde(with = "serde_bytes")]
-    pub header: Vec<u8>,
-    /// The proposer's.
-    pub signature: Option<Signature>,
-    /// Of a membership block, and of no other.
-    pub body: Option<serde_bytes::ByteBuf>,
-}
+use crate::sync::{HeaderLink, HeaderRun};
 
 /// What is wrong with a run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -21,7 +21,7 @@ use crate::execute::{Remembered, replay_boundary};
 use crate::journal::{Entry, Journal};
 use crate::result::{Outcome, Reason};
 use crate::store::{Executor, Store, StoreError, StoreOptions, Workers};
-use crate::sync::manifest::{Manifest, SignedManifest};
+use crate::sync::{Manifest, SignedManifest};
 
 /// What came of putting everything together.
 pub enum Assembled {

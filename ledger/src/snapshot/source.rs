@@ -11,9 +11,9 @@ use quipu_crypto::hash::Hash;
 
 use super::chunk::Chunk;
 use crate::limits::MAX_CHUNKS;
-use crate::store::db::schema::Family;
+use crate::store::schema::Family;
 use crate::store::{Offered, ReadView, Store, StoreError};
-use crate::sync::manifest::Manifest;
+use crate::sync::Manifest;
 
 /// The state of one moment.
 pub struct Image<'s> {

@@ -8,9 +8,9 @@ use std::path::Path;
 use quipu_crypto::id::{BlockId, Height, Incarnation, NetworkId};
 use rocksdb::WriteBatch;
 
-use super::db::schema::{Family, VoteRecord, meta};
-use super::db::{Durability, schema};
-use super::{OpenError, Store, StoreError};
+use super::db::Durability;
+use super::schema::{Family, VoteRecord, meta};
+use super::{OpenError, Store, StoreError, schema};
 use crate::codec;
 
 /// Whose a store is, and how far it has come.

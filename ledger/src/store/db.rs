@@ -7,7 +7,6 @@ pub(crate) mod compactor;
 pub(crate) mod open_files;
 pub(crate) mod options;
 pub(crate) mod scan;
-pub mod schema;
 pub(crate) mod stats;
 
 use std::io;
@@ -22,9 +21,8 @@ use rocksdb::{
 
 use self::options::StoreOptions;
 use self::scan::{Scan, ScanSource};
-use self::schema::{FORMAT_VERSION, Family, meta};
-use self::{open_files, options};
 use super::error::{OpenError, StoreError, is_environmental};
+use crate::store::schema::{FORMAT_VERSION, Family, meta};
 
 /// With more level-0 tables than this, a log family is scanned by point lookups.
 pub(super) const MAX_ITERATED_TABLES: usize = 64;
@@ -45,7 +43,7 @@ pub(super) enum Durability {
 }
 
 /// An open database.
-pub(super) struct Database {
+pub(crate) struct Database {
     db: DB,
     dir: PathBuf,
     writable: bool,

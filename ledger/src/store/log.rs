@@ -19,13 +19,13 @@ use quipu_crypto::merkle::Frontier;
 use rocksdb::WriteBatch;
 
 use self::repair::{Named, unreadable};
-use super::db::schema::{
+use super::db::{Database, Durability};
+use super::error::{BlockDamage, StoreError};
+use super::schema::{
     Family, HeaderRecord, PromiseRecord, SignedRecord, VoteRecord, decode_header_record, decode_height_key, height_key,
     meta,
 };
-use super::db::{Database, Durability, schema};
-use super::error::{BlockDamage, StoreError};
-use super::{Store, decoded, read_meta};
+use super::{Store, decoded, read_meta, schema};
 use crate::block::{Block, Header};
 use crate::certificate::Certificate;
 use crate::limits::{MAX_CERTIFICATE_BYTES, MAX_HEADER_BYTES};

@@ -1,4 +1,4 @@
-//! HEADER
+//! Derived data: the world state, results, key history and indexes that execution writes, and the views that read them.
 
 pub(crate) mod batch;
 pub(crate) mod exec_pool;

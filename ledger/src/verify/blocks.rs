@@ -13,7 +13,7 @@ use super::side_data::{executed_height, last_height};
 use super::source::{Packed, RawBlock, Source, record_is_of_transactions};
 use crate::block::Block;
 use crate::certificate::Certificate;
-use crate::store::db::schema::{Family, height_key, meta};
+use crate::store::schema::{Family, height_key, meta};
 
 /// The blocks of a copy, read from the first to the last.
 pub(super) struct Blocks<'c> {

@@ -15,7 +15,7 @@ use super::records::scratch;
 use super::replay::Replay;
 use super::report::{Level, Progress, Step, VerifyError};
 use super::source::{Read, Source};
-use crate::store::db::schema::Family;
+use crate::store::schema::Family;
 use crate::store::{Counts, Known};
 
 /// Whether the copy has the records of a family that were counted. `replay` has what its execution reads again.

@@ -11,7 +11,7 @@ use crate::block::Header;
 use crate::membership::Membership;
 use crate::state::{StateKey, StoredValue, value_hash};
 use crate::store::Record;
-use crate::store::db::schema::{Family, decode_place, decode_state_value};
+use crate::store::schema::{Family, decode_place, decode_state_value};
 
 /// The digest of the state in a chain that has this header and membership; a finding where a record is wrong. `records`
 /// reads a family in order of keys.

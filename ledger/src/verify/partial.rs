@@ -19,7 +19,7 @@ use crate::membership::Membership;
 use crate::result::{self, TransactionResult};
 use crate::rules::{Ancestors, ChainTip};
 use crate::store::Gap;
-use crate::store::db::schema::{Family, ResultsRecord, decode_results_record, height_key, meta};
+use crate::store::schema::{Family, ResultsRecord, decode_results_record, height_key, meta};
 use crate::transaction::SignedTransaction;
 
 /// What a copy says that it has not.

@@ -15,7 +15,7 @@ use rocksdb::{ColumnFamily, DB, DBRecoveryMode, Options, ReadOptions};
 
 use super::report::{Finding, Kind, Place, VerifyError};
 use crate::store::db::open_files;
-use crate::store::db::schema::{FORMAT_VERSION, Family, meta};
+use crate::store::schema::{FORMAT_VERSION, Family, meta};
 use crate::store::{Record, Scan, ScanSource, is_environmental};
 
 /// CURRENT has the name of one file. The database reads all of it at once.

@@ -13,9 +13,8 @@ use super::raw_store::{Copy, Cursor, Flaw};
 use super::report::{Finding, Kind, Place, VerifyError};
 use crate::codec;
 use crate::state::StateKey;
-use crate::store::db::schema;
-use crate::store::db::schema::{Family, SignedRecord, VoteRecord, meta};
-use crate::store::{Gap, Known, Record, Records};
+use crate::store::schema::{Family, SignedRecord, VoteRecord, meta};
+use crate::store::{Gap, Known, Record, Records, schema};
 
 /// Families that follow from the chain alone, in the order in which they are compared.
 pub(super) const DERIVED: [Family; 8] = [

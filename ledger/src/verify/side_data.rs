@@ -16,7 +16,7 @@ use crate::codec;
 use crate::limits::MAX_CERTIFICATE_BYTES;
 use crate::rules::Ancestors;
 use crate::store::Known;
-use crate::store::db::schema::{Family, decode_height_key, height_key, meta};
+use crate::store::schema::{Family, decode_height_key, height_key, meta};
 
 /// The height whose records the copy has, as it says itself.
 pub(super) fn executed_height(copy: &Copy) -> Option<Height> {

@@ -8,7 +8,8 @@ use super::Audit;
 use super::report::VerifyError;
 use crate::evidence::Guilty;
 use crate::membership::Membership;
-use crate::snapshot::{Image, SignedManifest};
+use crate::snapshot::Image;
+use crate::sync::SignedManifest;
 
 /// What a chain shows of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]

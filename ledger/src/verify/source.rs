@@ -12,7 +12,7 @@ use crate::block::{Block, BlockError, Header};
 use crate::certificate::Certificate;
 use crate::codec;
 use crate::limits::{MAX_CERTIFICATE_BYTES, MAX_HEADER_BYTES};
-use crate::store::db::schema::decode_header_record;
+use crate::store::schema::decode_header_record;
 
 /// Blocks in order of height, from block 0 to the last. Nobody asks for one again.
 pub trait Source {

@@ -8,7 +8,7 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Incarnation, Term};
 use quipu_ledger::block::Block;
 use quipu_ledger::rules::ChainTip;
-use quipu_ledger::store::db::schema::Family;
+use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{Executor, LogChange, Store, StoreOptions};
 use rocksdb::{DB, DBCompressionType, IteratorMode, Options, WriteBatch};
 

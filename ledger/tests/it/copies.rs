@@ -14,7 +14,7 @@ use proptest::sample::Index;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_ledger::block::Block;
-use quipu_ledger::store::db::schema::{Family, height_key, meta};
+use quipu_ledger::store::schema::{Family, height_key, meta};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::verify::{self, Finding, Place, VerifyError, VerifyOptions};
 

@@ -21,11 +21,10 @@ use quipu_ledger::recovery::{RecoveryRequest, SignedRecovery};
 use quipu_ledger::result::{Outcome, TransactionResult};
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::state::{StateKey, StoredValue};
-use quipu_ledger::store::Standing;
-use quipu_ledger::store::db::schema;
-use quipu_ledger::store::db::schema::{
+use quipu_ledger::store::schema::{
     HeaderRecord, HistoryRecord, PromiseRecord, ResultsRecord, SignedRecord, VoteRecord,
 };
+use quipu_ledger::store::{Standing, schema};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_ledger::vote::{SignatureEntry, VoteStatement};
 use serde::Serialize;

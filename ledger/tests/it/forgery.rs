@@ -9,11 +9,11 @@ use quipu_crypto::id::{Height, Incarnation, NetworkId, Slot, Term};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, Body, Header, Items, Kind};
 use quipu_ledger::certificate::Certificate;
-use quipu_ledger::export::{self, Writer};
+use quipu_ledger::export::Writer;
 use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, SignedRequest};
 use quipu_ledger::recovery::{RECOVERY_LEAP, Recovered, RecoveryRequest, SignedRecovery};
 use quipu_ledger::rules::{self, ChainTip};
-use quipu_ledger::store::db::schema::{Family, height_key, meta};
+use quipu_ledger::store::schema::{Family, height_key, meta};
 use quipu_ledger::store::{LogChange, Store};
 use quipu_ledger::verify::{self, Place, Report, VerifyOptions};
 use tempfile::TempDir;
@@ -165,7 +165,7 @@ impl Chain {
             writer.put(block, None).unwrap();
         }
         let bytes = writer.end().unwrap();
-        export::verify((&bytes[..], 0), &self.blocks[0], VerifyOptions::default(), &mut |_| {}).unwrap()
+        quipu_ledger::transfer::verify((&bytes[..], 0), &self.blocks[0], VerifyOptions::default(), &mut |_| {}).unwrap()
     }
 
     fn verified_at(&self, data: &Path) -> Report {

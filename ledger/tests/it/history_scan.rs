@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Namespace, Operation};
-use quipu_ledger::proof::PastPage;
+use quipu_ledger::prover::PastPage;
 use quipu_ledger::range::KeyRange;
 use quipu_ledger::state::Entry;
 use quipu_ledger::store::Page;

@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
 use quipu_ledger::codec;
-use quipu_ledger::store::db::schema::{Family, HeaderRecord, height_key, meta};
+use quipu_ledger::store::schema::{Family, HeaderRecord, height_key, meta};
 use quipu_ledger::verify::{self, Level, Place, Report, VerifyError, VerifyOptions};
 use tempfile::TempDir;
 

@@ -12,9 +12,8 @@ use quipu_ledger::block::{Block, Executed, Items};
 use quipu_ledger::codec;
 use quipu_ledger::operation::Version;
 use quipu_ledger::rules::{self, ChainTip};
-use quipu_ledger::store::db::schema;
-use quipu_ledger::store::db::schema::{Family, HeaderRecord, height_key, meta};
-use quipu_ledger::store::{Executor, LogChange, Store};
+use quipu_ledger::store::schema::{Family, HeaderRecord, height_key, meta};
+use quipu_ledger::store::{Executor, LogChange, Store, schema};
 use quipu_ledger::verify::{self, Place, VerifyOptions};
 
 use crate::network;

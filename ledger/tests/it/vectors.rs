@@ -13,13 +13,14 @@ use quipu_ledger::codec;
 use quipu_ledger::export::Writer;
 use quipu_ledger::membership::{ChangeRequest, MembershipRecord, SignedRequest};
 use quipu_ledger::operation::{Condition, Namespace, Version};
-use quipu_ledger::proof::{AssembledProof, Question};
-use quipu_ledger::receipt::{Demands, Reach};
+use quipu_ledger::proof::Question;
+use quipu_ledger::prover::{AssembledProof, Reach};
+use quipu_ledger::receipt::Demands;
 use quipu_ledger::recovery::{RECOVERY_LEAP, RecoveryRequest, SignedRecovery};
 use quipu_ledger::result::{Outcome, Reason, TransactionResult};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::state::{Digesting, StateKey};
-use quipu_ledger::store::db::schema::{
+use quipu_ledger::store::schema::{
     Family, PromiseRecord, SignedRecord, VoteRecord, decode_results_record, decode_state_value,
 };
 use quipu_ledger::store::{Executor, LogChange, Store};
@@ -593,7 +594,7 @@ fn the_vectors_are_what_the_code_makes() {
 }
 
 fn records_at(store: &Store, height: Height) -> Vec<u8> {
-    let key = quipu_ledger::store::db::schema::height_key(height);
+    let key = quipu_ledger::store::schema::height_key(height);
     let mut records = store.records(Family::Results).unwrap().map(|record| record.unwrap());
     records.find(|(found, _)| **found == key).unwrap().1.into_vec()
 }

@@ -218,7 +218,7 @@ impl<T: Asked> RequestFile<T> {
 fn not_written(path: &Path, action: &'static str, error: FileError) -> RequestFileError {
     failed(path, action)(match error {
         FileError::Io { source, .. } => source,
-        FileError::Exists { .. } => rustix::io::Errno::EXIST.into(),
+        FileError::Exists { .. } => io::Error::new(io::ErrorKind::AlreadyExists, "the file already exists"),
         other => io::Error::other(other),
     })
 }

@@ -13,8 +13,6 @@ mod retry;
 mod router;
 mod throttle;
 
-#[cfg(test)]
-#[allow(clippy::arithmetic_side_effects)] // an overflow is a failed test
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -25,7 +23,6 @@ use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_ledger::block::Block;
 use quipu_ledger::membership;
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::config::Contact;
 use tokio::time::{Instant, timeout_at};
 
 use self::dial::Dialler;
@@ -34,7 +31,7 @@ pub use self::paging::{Listing, ReadError, ReadOptions};
 use self::remote_node::Node;
 use self::retry::Attempts;
 use self::router::{Router, Unanswered, after, come_back};
-pub use crate::file_hash::file_hash;
+use crate::Contact;
 use crate::protocol::{Answer, AnyCall, Call, CloseCode, Rejection};
 use crate::transport::resolve::first_answer;
 use crate::transport::tls::Identity;
@@ -284,8 +281,16 @@ impl Client {
             .collect()
     }
 
+    /// The position, among the client's endpoints, of the node that the next call is sent to first.
+    #[doc(hidden)] // For tests with real nodes, which are in `quipu-node`.
+    #[must_use]
+    pub fn preferred_index(&self) -> usize {
+        self.router().preferred.load(Ordering::Relaxed)
+    }
+
     /// Bytes that have arrived on the connection to that node, to tell a slow answer from none.
-    pub(crate) fn received_bytes(&self, slot: Slot) -> u64 {
+    #[doc(hidden)] // For the state sync of `quipu-node`.
+    pub fn received_bytes(&self, slot: Slot) -> u64 {
         let router = self.router();
         let node = router.position(slot).and_then(|index| router.nodes.get(index));
         node.map_or(0, Node::received_bytes)

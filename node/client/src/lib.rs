@@ -1,7 +1,16 @@
-//! HEADER
+//! The Rust client of Quipu.
+#![forbid(unsafe_code)]
 
 pub mod change_request;
-pub mod client;
-pub(crate) mod file_hash;
+mod client;
+mod contact;
+mod file_hash;
+#[cfg(feature = "process-usage")]
+mod process_usage;
 pub mod protocol;
+#[doc(hidden)]
 pub mod transport;
+
+pub use self::client::{Client, ClientError, ClientSettings, Endpoint, KnownNetwork, Listing, ReadError, ReadOptions};
+pub use self::contact::Contact;
+pub use self::file_hash::file_hash;

@@ -15,15 +15,14 @@ use serde::{Deserialize, Serialize};
 
 mod error;
 mod extension;
+pub mod metrics;
 mod sync;
 
-use quipu_node::backup::BackupState;
-use quipu_node::telemetry::latency::{Capped, MAX_STAGES, StageRead};
-use quipu_node::telemetry::process::Usage;
-
 pub use self::error::{ChangeRefusal, Rejection, Unavailable};
-pub(crate) use self::extension::AnyCall;
+#[doc(hidden)]
+pub use self::extension::AnyCall;
 pub use self::extension::{CLIENT_ALPN_2, ExtendedCall};
+use self::metrics::{Capped, MAX_STAGES, StageRead, Usage};
 pub use self::sync::{Supply, SupplyCall};
 
 /// ALPN of client connections; its number is the version of this protocol.
@@ -478,7 +477,7 @@ pub struct Measures {
     pub now: TimeMs,
     /// What its process has used.
     pub usage: Usage,
-    /// In the order in which a transaction meets them; [`quipu_node::telemetry::latency::Stages`] says what each is.
+    /// In the order in which a transaction meets them.
     pub stages: Capped<StageRead, MAX_STAGES>,
 }
 
@@ -497,3 +496,35 @@ pub enum CloseCode {
     /// Too many connections.
     Full = 5,
 }
+
+/// How far a backup is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupState {
+    /// It is being made.
+    Running {
+        /// Bytes of it that have been read again and described.
+        done: u64,
+        /// Bytes that it has, once that is known.
+        total: u64,
+    },
+    /// It is there.
+    Made {
+        /// Its folder, on the node's machine.
+        dir: String,
+        /// The last block in it.
+        tip: BlockId,
+        /// The last height executed in it.
+        executed: Height,
+        /// The height of the newest certificate in it; 0 for none.
+        certified: Height,
+        /// Its files.
+        files: u64,
+        /// Their bytes.
+        bytes: u64,
+    },
+    /// There is none, and why.
+    Failed(String),
+}
+
+/// When a busy node should be tried again at the earliest, ms.
+pub const RETRY_AFTER_MS: u64 = 50;

@@ -1,9 +1,13 @@
-//! HEADER
+//! The QUIC transport that clients and nodes share: TLS with raw public keys, framing, DNS and outgoing connections.
+//!
+//! It is public only because `quipu-node` builds on it. Applications should use [`Client`](crate::Client).
 
-pub(crate) mod close;
-pub(crate) mod connect;
-pub(crate) mod frame;
-pub(crate) mod quic;
-pub(crate) mod resolve;
-pub(crate) mod runtime;
-pub(crate) mod tls;
+pub mod close;
+pub mod connect;
+pub mod frame;
+pub mod quic;
+pub mod resolve;
+mod runtime;
+pub mod tls;
+
+pub use self::runtime::runtime;

@@ -24,7 +24,7 @@ use axum::http::{StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use quipu_ledger::store::db::schema::FORMAT_VERSION;
+use quipu_ledger::store::schema::FORMAT_VERSION;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -34,8 +34,8 @@ use crate::api::http::auth::Guard;
 use crate::api::http::credentials::Credentials;
 use crate::api::http::problem::{INTERNAL, Kind, Problem};
 use crate::api::http::rate_limit::{Visitor, Visitors};
-use crate::api::http::{HttpError, Proxy, body, listener};
-pub use crate::config::admin::Operations;
+use crate::api::http::{HttpError, body, listener};
+use crate::config::{Operations, Proxy};
 use crate::telemetry::logging::{LogFilter, MAX_FILTER_BYTES};
 
 /// Most connections at a time; one address alone gets half of them.

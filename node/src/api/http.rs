@@ -58,8 +58,8 @@ use self::routes::network::Neighbours;
 use self::subscriptions::Feed;
 pub(crate) use self::tls::acceptor;
 use crate::api::service::ClientService;
+use crate::config::Proxy;
 use crate::config::http::Settings;
-pub use crate::config::proxy::Proxy;
 
 /// Threads for all of HTTP.
 const THREADS: usize = 2;

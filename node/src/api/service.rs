@@ -10,9 +10,10 @@ use std::future::Future;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crossbeam_channel::Sender;
+use quipu_client::protocol::metrics::Usage;
 use quipu_client::protocol::{
     Answer, Call, ChangeRefusal, Consistency, Entry, ExtendedCall, MAX_PAGE_ENTRIES, MAX_REQUEST_BYTES,
     MAX_RESPONSE_BYTES, MEASURES_VERSION, Measures, Supply, SupplyCall, Unavailable, VersionEntry,
@@ -24,15 +25,16 @@ use quipu_ledger::codec;
 use quipu_ledger::limits::RUN_BYTES;
 use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::operation::{Namespace, Version};
+use quipu_ledger::prover::Reach;
 use quipu_ledger::range::KeyRange;
-use quipu_ledger::receipt::Reach;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::store::{ReadView, Store, StoreError};
 use tokio::sync::oneshot;
 
 use crate::backup::Backups;
 use crate::clock;
-use crate::event_loop::RunEvent;
+use crate::inbox::RunEvent;
+use crate::limits::AWAIT_WAIT;
 use crate::membership::Members;
 use crate::mempool::admission;
 use crate::mempool::ingress::Door;
@@ -42,11 +44,8 @@ use crate::replica::Event;
 use crate::storage::corruption::Damages;
 use crate::sync::snapshot_server::Images;
 use crate::telemetry::latency::Stages;
-use crate::telemetry::process::Usage;
 use crate::telemetry::status::SharedStatus;
 
-/// Longest that a call which [waits](Call::waits) does so.
-pub(crate) const AWAIT_WAIT: Duration = Duration::from_secs(5);
 /// Most bytes of values in one page.
 const MAX_PAGE_BYTES: usize = MAX_RESPONSE_BYTES / 2;
 

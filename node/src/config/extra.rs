@@ -7,7 +7,7 @@ use toml::Spanned;
 use toml::de::{DeTable, Deserializer};
 
 use super::{ConfigFile, Timing};
-use crate::api::http::Proxy;
+use crate::config::Proxy;
 
 /// The name of each field of [`ExtraSections`].
 const SECTIONS: &[&str] = &["timing", "proxy"];

@@ -9,7 +9,7 @@ use quipu_crypto::id::Slot;
 use quipu_ledger::rules::Ancestors;
 use tokio::sync::mpsc;
 
-use crate::event_loop::RunEvent;
+use crate::inbox::RunEvent;
 use crate::mempool::ingress::Door;
 use crate::network::PeerEvent;
 use crate::protocol::peer::{PeerFrame, TransactionBytes};

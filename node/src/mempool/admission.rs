@@ -274,8 +274,8 @@ mod tests {
     use super::*;
     use crate::mempool::ingress::Door;
     use crate::protocol::responder::Reply;
-    use crate::sync::tests::chain::Chain;
-    use crate::sync::tests::status;
+    use crate::sync::peer_set::tests::chain::Chain;
+    use crate::sync::peer_set::tests::status;
 
     #[test]
     fn in_a_batch_of_executed_unknown_and_malformed_ones_each_gets_its_own_answer() {

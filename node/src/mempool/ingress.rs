@@ -12,15 +12,13 @@ use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use quipu_client::protocol::{Answer, Rejection};
+use quipu_client::protocol::{Answer, RETRY_AFTER_MS, Rejection};
 use quipu_consensus::input::SessionId;
 use quipu_crypto::id::{Slot, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::transaction::SignedTransaction;
 
-use crate::limits::{
-    ADMISSION_BATCH, ADMISSION_BATCH_BYTES, ADMISSION_ROOM, ADMISSION_WAIT_MS, RETRY_AFTER_MOST_MS, RETRY_AFTER_MS,
-};
+use crate::limits::{ADMISSION_BATCH, ADMISSION_BATCH_BYTES, ADMISSION_ROOM, ADMISSION_WAIT_MS, RETRY_AFTER_MOST_MS};
 use crate::membership::Members;
 use crate::protocol::peer::TransactionBytes;
 use crate::protocol::responder::Reply;

@@ -10,13 +10,14 @@ use std::time::Duration;
 use quinn::{RecvStream, SendStream};
 use quipu_client::protocol::CloseCode;
 use quipu_client::transport::close::close;
+use quipu_client::transport::connect::jittered;
 use quipu_client::transport::frame::{FrameReader, framed};
 use quipu_crypto::id::Slot;
 use tokio::time::{sleep, timeout};
 
 use super::PeerAddress;
 use super::context::Shared;
-use super::dial::{connect, jittered};
+use super::dial::connect;
 use super::peers::{Session, SessionTag};
 use super::session::{End, accept, begin, end_of, preamble};
 use crate::protocol::peer::BULK_ALPN;

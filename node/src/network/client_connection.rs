@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream, VarInt};
 use quipu_client::protocol::{
-    Answer, AnyCall, Call, CloseCode, ExtendedCall, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, MAX_WAITING_REQUESTS,
+    Answer, AnyCall, Call, CloseCode, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, MAX_WAITING_REQUESTS, RETRY_AFTER_MS,
     Rejection, Response, Unavailable,
 };
 use quipu_client::transport::close::close;
@@ -25,7 +25,6 @@ use tokio::time::timeout;
 use super::CallHandler;
 use super::context::Shared;
 use super::session::{End, end_of};
-use crate::limits::RETRY_AFTER_MS;
 use crate::protocol::responder::Reply;
 
 /// Most bytes of requests that wait on one connection.
@@ -224,7 +223,7 @@ impl Service {
 fn longest_answer(call: &AnyCall) -> u32 {
     let bytes = match call {
         AnyCall::Base(call) => longest_base_answer(call),
-        AnyCall::Extended(ExtendedCall::ScanRange { .. }) => MAX_RESPONSE_BYTES,
+        AnyCall::Extended(_) => MAX_RESPONSE_BYTES,
     };
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }

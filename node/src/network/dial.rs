@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quinn::ClientConfig;
 use quipu_client::protocol::CloseCode;
-use quipu_client::transport::connect::first_to_connect;
+use quipu_client::transport::connect::{first_to_connect, jittered};
 use quipu_client::transport::quic;
 use quipu_client::transport::resolve::{DnsError, resolve};
 use quipu_client::transport::tls::SERVER_NAME;
@@ -204,11 +204,4 @@ async fn handshake(
 
 fn longer(pause: Duration) -> Duration {
     pause.saturating_mul(2).min(LAST_PAUSE)
-}
-
-/// Between half of `pause` and all of it, so that nodes do not act in step.
-pub(crate) fn jittered(pause: Duration) -> Duration {
-    let chance = quipu_crypto::random::bytes::<1>().unwrap_or([u8::MAX]);
-    let share = f64::from(u8::from_be_bytes(chance)) / f64::from(u8::MAX);
-    pause.mul_f64(share.midpoint(1.0))
 }

@@ -124,7 +124,7 @@ impl Peers {
         })))
     }
 
-    /// Queues an encoded frame ([`super::encode_frame`]) on a session; never blocks.
+    /// Queues an encoded frame ([`crate::protocol::peer::encode_frame`]) on a session; never blocks.
     ///
     /// False where the session has ended, its queue of that class is full or the frame is too long: the frame is
     /// dropped, as if the network had lost it. True is no promise that it arrives: the session may end, and frames of

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quinn::{RecvStream, SendStream};
 use quipu_client::protocol::CloseCode;
 use quipu_client::transport::close::close;
-use quipu_client::transport::frame::{Batch, FrameError, FrameReader, decode_frame, framed};
+use quipu_client::transport::frame::{Batch, FrameError, FrameReader, framed};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use tokio::sync::mpsc;
@@ -23,7 +23,7 @@ use super::context::Shared;
 use super::peers::{Entered, Session, SessionTag};
 use super::send_queue::Queue;
 use super::{PeerAddress, PeerEvent};
-use crate::protocol::peer::{MAX_PEER_FRAME_BYTES, PEER_VERSION, Preamble};
+use crate::protocol::peer::{MAX_PEER_FRAME_BYTES, PEER_VERSION, Preamble, decode_frame};
 
 /// Longest preamble, bytes.
 pub(crate) const MAX_PREAMBLE_BYTES: usize = 64;

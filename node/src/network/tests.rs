@@ -1,7 +1,7 @@
 //! Two and more networks on loopback, and strangers at their door.
 
 mod accept;
-pub(crate) mod client;
+mod client;
 mod decoders;
 mod peers;
 

@@ -8,12 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quipu_consensus::block::{Block as EngineBlock, Configuration};
-use quipu_consensus::message::{Append, Message};
+use quipu_consensus::message::{Append, Message, VoteSignature};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::BlockId;
 use quipu_ledger::block::{Block, Kind};
+use quipu_ledger::limits::MAX_SIGNATURE_ENTRIES;
 use quipu_ledger::membership::{Membership, NodeRole};
 use quipu_ledger::rules::ChainTip;
+use quipu_ledger::vote::SignatureEntry;
 
 use crate::protocol::peer::BlockBytes;
 
@@ -145,4 +147,11 @@ pub fn with_blocks<A, B>(append: Append<A>, blocks: Vec<B>) -> Append<B> {
 #[must_use]
 pub fn clip(commit: BlockId, last: BlockId) -> BlockId {
     if commit.height > last.height { last } else { commit }
+}
+
+/// The entries of a vote as they travel, where they are well-formed.
+#[must_use]
+pub(crate) fn vote_entries(signature: &VoteSignature) -> Option<Vec<SignatureEntry>> {
+    let entries: Vec<SignatureEntry> = quipu_ledger::codec::decode(&signature.0, VoteSignature::MAX_BYTES).ok()?;
+    (entries.len() <= MAX_SIGNATURE_ENTRIES).then_some(entries)
 }

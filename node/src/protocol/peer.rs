@@ -4,10 +4,12 @@
 //! 4 bytes big-endian length, postcard of [`PeerFrame`], strict. Invariants: enums grow only at the end; a frame is
 //! never longer than [`MAX_PEER_FRAME_BYTES`]; blocks travel as the bytes in which they were made.
 
+use bytes::Bytes;
 use quipu_consensus::message::Message;
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, TimeMs, TransactionId};
 use quipu_crypto::signature::Signature;
 use quipu_ledger::certificate::Certificate;
+use quipu_ledger::codec::{self, DecodeError};
 use quipu_ledger::evidence::SignedHeader;
 use serde::{Deserialize, Serialize};
 
@@ -129,4 +131,18 @@ pub enum PeerFrame {
         /// What it is of, where that is at hand: whoever has another block there learns who has signed both.
         header: Option<Box<SignedHeader>>,
     },
+}
+
+/// The bytes of a frame between nodes, without its length.
+#[must_use]
+pub fn encode_frame(frame: &PeerFrame) -> Bytes {
+    codec::encode(frame).into()
+}
+
+/// Reads a frame between nodes from its bytes, strictly.
+///
+/// # Errors
+/// [`DecodeError`] where it is too long, malformed or not canonical.
+pub fn decode_frame(bytes: &[u8]) -> Result<PeerFrame, DecodeError> {
+    codec::decode(bytes, MAX_PEER_FRAME_BYTES)
 }

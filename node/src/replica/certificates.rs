@@ -23,7 +23,6 @@ use quipu_ledger::vote::SignatureEntry;
 use super::{Action, Moment, Replica, frame};
 use crate::evidence::fork::Contradiction;
 use crate::limits::{CERTIFY_AGAIN_MS, CERTIFY_INTERVAL_MS};
-use crate::network;
 use crate::protocol::block::ChainBlock;
 use crate::protocol::peer::PeerFrame;
 use crate::validation::Signed;
@@ -136,7 +135,7 @@ impl Replica {
                     to: leader,
                     session,
                     class: Class::Control,
-                    frame: network::encode_frame(&signed),
+                    frame: crate::protocol::peer::encode_frame(&signed),
                     after,
                 }
             }));

@@ -4,7 +4,7 @@
 //! Invariant: nobody waits for ever: a transaction is answered with its result, or as expired once an executed block
 //! has reached its expiry (on an idle network the leader is asked to cut one).
 
-use quipu_client::protocol::{Receipt, Rejection};
+use quipu_client::protocol::{RETRY_AFTER_MS, Receipt, Rejection};
 use quipu_consensus::engine::Role;
 use quipu_consensus::input::{SessionId, Tick};
 use quipu_consensus::output::Class;
@@ -14,9 +14,8 @@ use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::VerifiedTransaction;
 
 use super::{Action, ExecutedBlock, Moment, Origin, Replica, frame};
-use crate::limits::{FORWARD_AGAIN_MS, FORWARD_FRAME_BYTES, RETRY_AFTER_MS};
+use crate::limits::{FORWARD_AGAIN_MS, FORWARD_FRAME_BYTES};
 use crate::mempool::pool::Added;
-use crate::network;
 use crate::protocol::peer::{PeerFrame, TransactionBytes};
 
 impl Replica {
@@ -89,7 +88,7 @@ impl Replica {
         let mut batch = Vec::new();
         let mut size = 0_usize;
         let mut send = |batch: &mut Vec<_>, size: &mut usize| {
-            let frame = network::encode_frame(&PeerFrame::Forward(std::mem::take(batch)));
+            let frame = crate::protocol::peer::encode_frame(&PeerFrame::Forward(std::mem::take(batch)));
             *size = 0;
             out.push(Action::Send {
                 to: leader,

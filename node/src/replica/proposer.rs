@@ -12,18 +12,18 @@ use quipu_consensus::input::{Input, Tick};
 use quipu_consensus::message::{Message, VoteSignature};
 use quipu_crypto::id::{Height, Slot, Term, TimeMs, TransactionId};
 use quipu_ledger::block::{Block, Body, Executed, Items};
-use quipu_ledger::limits::{BLOCK_CUT_BYTES, MAX_BLOCK_TRANSACTIONS, MAX_SIGNATURE_ENTRIES};
+use quipu_ledger::limits::{BLOCK_CUT_BYTES, MAX_BLOCK_TRANSACTIONS};
 use quipu_ledger::result::TransactionResult;
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
+use quipu_ledger::vote::{EngineId, VoteStatement};
 
 use super::{Action, Moment, Replica};
 use crate::limits::{
     EXECUTION_WAIT_MS, IDLE_NAMING_MS, REMEMBERED_TRANSACTIONS, SMALL_BLOCK_BYTES, UNCOMMITTED_BLOCKS,
     UNEXECUTED_BLOCKS,
 };
-use crate::protocol::block::{ChainBlock, configuration};
+use crate::protocol::block::{ChainBlock, configuration, vote_entries};
 
 /// Clients can ask for an empty block, to settle an expiry or to get a fresh proof. They get at most one in this time.
 const REQUESTED_BLOCK_INTERVAL_MS: u64 = 1_000;
@@ -306,13 +306,6 @@ impl Replica {
         let tip: ChainTip = self.chain.tip().extend(&block).map_err(|fault| fault.to_string())?;
         Ok(ChainBlock::new(block, Arc::new(tip)))
     }
-}
-
-/// The entries of a vote as they travel, where they are well-formed.
-#[must_use]
-pub(crate) fn vote_entries(signature: &VoteSignature) -> Option<Vec<SignatureEntry>> {
-    let entries: Vec<SignatureEntry> = quipu_ledger::codec::decode(&signature.0, VoteSignature::MAX_BYTES).ok()?;
-    (entries.len() <= MAX_SIGNATURE_ENTRIES).then_some(entries)
 }
 
 #[cfg(test)]

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::change_request::RequestFile;
-use quipu_client::client::{Client, ClientSettings, Endpoint};
 use quipu_client::protocol::{Answer, Call, NodeStatus};
+use quipu_client::{Client, ClientSettings, Contact, Endpoint};
 use quipu_consensus::message::Promise;
 use quipu_consensus::quorum;
 use quipu_crypto::id::{BlockId, Height, Slot};
@@ -22,13 +22,13 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::{Membership, Node};
 use quipu_ledger::recovery::{RECOVERY_LEAP, Recovered, RecoveryRequest, SignedRecovery};
 use quipu_ledger::rules::{self, ChainTip, Fault};
-use quipu_ledger::store::db::schema::VoteRecord;
+use quipu_ledger::store::schema::VoteRecord;
 use quipu_ledger::store::{LogChange, Store};
 use tokio::task::JoinSet;
 
 use super::{Prepared, StartError, identity, load, lock, open_store, rollback_check};
 use crate::clock;
-use crate::config::{Contact, DATA_DIR, node_dir};
+use crate::config::{DATA_DIR, node_dir};
 use crate::membership::keyring::Keys;
 use crate::protocol::block::configuration;
 use crate::storage::watermark::{WATERMARK_FILE, WatermarkFile};

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::client::{Client, ClientSettings, KnownNetwork};
 use quipu_client::protocol::{Answer, Call};
+use quipu_client::{Client, ClientSettings, KnownNetwork};
 use quipu_crypto::id::Height;
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;

@@ -19,7 +19,7 @@ use quipu_ledger::block::{Block, Executed, Header, Kind};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::Node;
 use quipu_ledger::rules::{ChainTip, Fault};
-use quipu_ledger::store::db::schema::PromiseRecord;
+use quipu_ledger::store::schema::PromiseRecord;
 use quipu_ledger::store::{Store, StoreError};
 
 use crate::membership::keyring::Keys;

@@ -19,8 +19,9 @@ use quipu_client::transport::quic;
 use quipu_crypto::id::Height;
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::limits::CHUNK_BYTES;
-use quipu_ledger::snapshot::{Arrival, ArrivalError, Assembled, Deceit, SignedManifest, Wanted};
+use quipu_ledger::snapshot::{Arrival, ArrivalError, Assembled, Deceit, Wanted};
 use quipu_ledger::store::{Store, StoreOptions, Workers};
+use quipu_ledger::sync::SignedManifest;
 use tokio::sync::oneshot;
 
 use super::identity::Place;
@@ -28,7 +29,6 @@ use super::{Prepared, StartError, identity, syncing_service};
 use crate::config::DATA_DIR;
 use crate::config::node_dir::INCARNATION_FILE;
 use crate::evidence;
-use crate::storage::scrubber;
 use crate::sync::peer_set::{Outside, Suppliers};
 use crate::telemetry::status::SharedStatus;
 
@@ -228,7 +228,7 @@ impl Job {
         }
         tracing::info!(%executed, %newest, "the node is far behind: it takes a snapshot of the state");
         // Not before: the thread of the connections would inherit it, and miss its deadlines on a busy machine.
-        scrubber::be_least_urgent();
+        crate::priority::be_least_urgent();
         let arrival = Arrival::open(&self.dir, &own, &self.settings)?;
         let Some(arrival) = self.fetch(arrival, &own, &mut suppliers)? else {
             return Ok(Some(own));

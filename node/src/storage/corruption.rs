@@ -17,7 +17,7 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::rules::Ancestors;
 use quipu_ledger::store::{BlockDamage, Store, StoreError};
 
-use crate::event_loop::RunEvent;
+use crate::inbox::RunEvent;
 use crate::replica::Event;
 
 /// How often whoever waits for a block looks whether it was written back.

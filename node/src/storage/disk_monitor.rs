@@ -13,7 +13,7 @@ use std::{fs, io, thread};
 use crossbeam_channel::Sender;
 use quipu_ledger::store::Store;
 
-use crate::event_loop::RunEvent;
+use crate::inbox::RunEvent;
 use crate::replica::Event;
 use crate::telemetry::status::SharedStatus;
 

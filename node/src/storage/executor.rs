@@ -13,7 +13,7 @@ use quipu_crypto::id::{BlockId, Height};
 use quipu_ledger::block::Block;
 use quipu_ledger::store::{Executor, Store, StoreError};
 
-use crate::event_loop::RunEvent;
+use crate::inbox::RunEvent;
 use crate::protocol::block::ChainBlock;
 use crate::replica::{Event, ExecutedBlock};
 use crate::storage::corruption::Damages;

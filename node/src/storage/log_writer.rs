@@ -15,10 +15,10 @@ use quipu_consensus::input::PersistSeq;
 use quipu_consensus::message::Promise;
 use quipu_consensus::output::LogOperation;
 use quipu_ledger::certificate::Certificate;
-use quipu_ledger::store::db::schema::{PromiseRecord, SignedRecord, VoteRecord};
+use quipu_ledger::store::schema::{PromiseRecord, SignedRecord, VoteRecord};
 use quipu_ledger::store::{LogChange, Store};
 
-use crate::event_loop::RunEvent;
+use crate::inbox::RunEvent;
 use crate::limits::WATERMARK_SYNC_MS;
 use crate::protocol::block::ChainBlock;
 use crate::replica::Event;
@@ -210,7 +210,7 @@ mod tests {
     use quipu_crypto::id::{Height, Term};
 
     use super::*;
-    use crate::sync::tests::chain::Chain;
+    use crate::sync::peer_set::tests::chain::Chain;
 
     fn write(seq: u64, operations: Vec<LogOperation<ChainBlock>>, sync: bool) -> Write {
         let seq = PersistSeq(seq);

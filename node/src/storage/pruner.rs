@@ -11,7 +11,6 @@ use quipu_ledger::store::{Store, StoreError};
 
 use crate::clock;
 use crate::config::History;
-use crate::storage::scrubber;
 
 /// How often it is looked at how much could go.
 const EVERY: Duration = Duration::from_secs(10);
@@ -20,7 +19,7 @@ const HOUR_MS: u64 = 3_600_000;
 
 /// Prunes for as long as the node runs.
 pub fn run(store: &Store, keep: History) {
-    scrubber::be_least_urgent();
+    crate::priority::be_least_urgent();
     loop {
         thread::sleep(EVERY);
         match prune(store, keep) {

@@ -15,13 +15,13 @@ use quipu_crypto::id::Height;
 use quipu_ledger::store::{BlockDamage, OnDisk, Store, StoreError, Tables};
 
 use crate::clock;
+use crate::config::Pace;
+use crate::priority::be_least_urgent;
 use crate::storage::corruption::Damages;
 use crate::telemetry::process;
 
 /// How often it looks whether a block was written back.
 const STEP: Duration = Duration::from_millis(2);
-/// How long it rests after a whole pass, so that a short chain is not read all day.
-const REST: Duration = Duration::from_secs(60);
 /// How long it waits for a damaged block before it goes on below it, or, without its header, begins anew at the top.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -33,29 +33,6 @@ const GIVE_WAY: u32 = 4;
 const LONGEST_WAY: Duration = Duration::from_millis(250);
 /// Shorter rests are put off until they are worth a sleep.
 const SHORTEST_REST: Duration = Duration::from_millis(5);
-
-/// The highest niceness.
-const LEAST_URGENT: i32 = 19;
-
-/// How fast it may go.
-#[derive(Clone, Copy, Debug)]
-pub struct Pace {
-    /// Bytes of blocks a second.
-    pub bytes_per_second: u64,
-    /// Rest between two passes.
-    pub rest: Duration,
-}
-
-impl Pace {
-    /// The usual rest.
-    #[must_use]
-    pub const fn of(bytes_per_second: u64) -> Self {
-        Self {
-            bytes_per_second,
-            rest: REST,
-        }
-    }
-}
 
 /// Scrubs until the replica is gone. `scratch` is a directory of its own.
 pub fn run(store: &Store, pace: Pace, damages: &Damages, scratch: &Path) {
@@ -84,13 +61,6 @@ pub fn run(store: &Store, pace: Pace, damages: &Damages, scratch: &Path) {
             Passed::Ended => return,
         }
         thread::sleep(pace.rest);
-    }
-}
-
-/// Makes the calling thread, and it alone, take of a busy machine only what the others leave.
-pub fn be_least_urgent() {
-    if let Err(error) = rustix::process::nice(LEAST_URGENT) {
-        tracing::debug!(%error, "this thread is as urgent as everything else");
     }
 }
 

@@ -15,7 +15,6 @@ use quipu_ledger::snapshot::{ArrivalError, Past};
 use quipu_ledger::store::{Store, StoreError};
 
 use crate::membership::Members;
-use crate::storage::scrubber;
 use crate::sync::peer_set::Suppliers;
 use crate::telemetry::status::SharedStatus;
 
@@ -39,7 +38,7 @@ pub struct Historian {
 impl Historian {
     /// Fetches until nothing is missing.
     pub fn run(&self) {
-        scrubber::be_least_urgent();
+        crate::priority::be_least_urgent();
         let Some(total) = self.store.gap().map(|gap| gap.last.height) else {
             return;
         };

@@ -5,15 +5,13 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quipu_client::client::{Client, ClientError, ClientSettings, Endpoint};
 use quipu_client::protocol::{Answer, Call};
+use quipu_client::{Client, ClientError, ClientSettings, Contact, Endpoint};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::snapshot::Arrival;
 use quipu_ledger::store::StoreError;
 use tokio::runtime::{Builder, Runtime};
-
-use crate::config::Contact;
 
 /// How long one may be silent: a chunk takes a while on a slow line.
 const QUIET: Duration = Duration::from_secs(10);

@@ -13,7 +13,7 @@ use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::store::Store;
 
-use crate::event_loop::{Ended, RunEvent};
+use crate::inbox::{Ended, RunEvent};
 use crate::membership::Members;
 use crate::sync::peer_set::{Outside, Suppliers};
 
@@ -96,8 +96,8 @@ mod tests {
     use quipu_client::protocol::{Answer, Supply, SupplyCall};
 
     use super::*;
-    use crate::sync::tests::chain::Chain;
-    use crate::sync::tests::{Manner, World, honest};
+    use crate::sync::peer_set::tests::chain::Chain;
+    use crate::sync::peer_set::tests::{Manner, World, honest};
 
     #[test]
     fn who_lacks_what_the_leader_has_pruned_is_lost_whatever_others_have_or_claim() {

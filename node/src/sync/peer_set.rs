@@ -5,18 +5,22 @@
 //! is slow, is asked again after all others. Called from threads, never from within a runtime. Leaves judging to
 //! `quipu_ledger::snapshot`, and the way to the others to [`Outside`].
 
+#[cfg(test)]
+#[allow(clippy::arithmetic_side_effects, reason = "an overflow is a failed test")]
+pub(crate) mod tests;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use quipu_client::client::{ClientError, Endpoint};
 use quipu_client::protocol::{Answer, Call, NodeStatus, Supply, SupplyCall, Unavailable};
+use quipu_client::{ClientError, Contact, Endpoint};
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_ledger::membership::Membership;
-use quipu_ledger::snapshot::{ArrivalError, Deceit, Outlook, PastBlock};
+use quipu_ledger::snapshot::{ArrivalError, Deceit, Outlook};
 use quipu_ledger::store::Store;
+use quipu_ledger::sync::PastBlock;
 
-use crate::config::Contact;
 pub use crate::sync::environment::{Lines, Outside};
 
 /// How long one of them may take for an answer, unless the answer is arriving.
@@ -68,7 +72,7 @@ impl Suppliers {
 }
 
 impl<O: Outside> Suppliers<O> {
-    const fn among(peers: Vec<Endpoint>, outside: O) -> Self {
+    pub(crate) const fn among(peers: Vec<Endpoint>, outside: O) -> Self {
         Self {
             outside,
             peers,

@@ -12,12 +12,12 @@ use crossbeam_channel::{Receiver, Sender};
 use quipu_client::protocol::{Answer, Supply, Unavailable};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::key::SecretKey;
-use quipu_ledger::snapshot::{Image, SignedManifest};
+use quipu_ledger::snapshot::Image;
 use quipu_ledger::store::{Store, StoreError};
+use quipu_ledger::sync::SignedManifest;
 use tokio::sync::oneshot;
 
-use crate::api::service::AWAIT_WAIT;
-use crate::storage::scrubber;
+use crate::limits::AWAIT_WAIT;
 
 /// An image that nobody asks for is dropped after so long: the database keeps for it what was overwritten since.
 const UNUSED: Duration = Duration::from_secs(60);
@@ -90,7 +90,7 @@ impl Images {
 impl Inner {
     /// Takes an image and answers until nobody asks any more.
     fn serve(&self, asks: &Receiver<Ask>) {
-        scrubber::be_least_urgent();
+        crate::priority::be_least_urgent();
         let image = match Image::take(&self.store) {
             Ok(Some(image)) => image,
             Ok(None) => return refuse(asks, "the state is larger than an image can be"),

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::client::Client;
+use quipu_client::Client;
 use quipu_client::protocol::{Answer, Call, CloseCode, Unavailable};
 use quipu_consensus::output::Class;
 use quipu_crypto::id::Slot;
@@ -18,8 +18,8 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::evidence::{Evidence, SignedHeader};
 use quipu_ledger::vote::EngineId;
 use quipu_node::config::KEY_FILE;
-use quipu_node::network::{CallHandler, Directory, Network, NetworkSettings, PeerAddress, PeerEvent, encode_frame};
-use quipu_node::protocol::peer::PeerFrame;
+use quipu_node::network::{CallHandler, Directory, Network, NetworkSettings, PeerAddress, PeerEvent};
+use quipu_node::protocol::peer::{PeerFrame, encode_frame};
 use quipu_node::protocol::responder::Reply;
 use tokio::sync::{mpsc, watch};
 

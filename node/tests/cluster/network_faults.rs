@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use history::forks::fork;
 use history::{Act, Copy, Fate, Recorded, checker};
-use quipu_client::client::Client;
+use quipu_client::Client;
 use quipu_consensus::simulator::random::Random;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_node::limits::ENGINE_SETTINGS;

@@ -4,7 +4,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quipu_client::client::Client;
+use quipu_client::Client;
 use quipu_client::protocol::{Answer, Call, Rejection};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, TimeMs};

@@ -1,4 +1,4 @@
-//! HEADER
+//! Commands that verify: chains, receipts, state proofs, evidence and exports.
 
 pub(crate) mod evidence;
 pub(crate) mod export;

@@ -31,11 +31,11 @@ use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::transaction::SignedTransaction;
 use serde_json::Value;
 
-use crate::cli::{Global, Identity};
-use crate::commands::governance::reconfigure::InForce;
+use crate::args::{Global, Identity};
 use crate::error::Failure;
 use crate::output::Output;
 use crate::output::format::{read_namespace, with};
+use crate::rpc::membership::InForce;
 use crate::rpc::signer::Signer;
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session, block_on};
 
@@ -332,7 +332,7 @@ impl Bench {
             value: vec![0x51; plan.value_bytes],
         };
         let sign = |number| plan.signer.sign(vec![put(number)], Vec::new());
-        (0..limits::SAMPLE).map(sign).collect()
+        (0..calibration::SAMPLE).map(sign).collect()
     }
 }
 

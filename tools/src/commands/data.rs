@@ -1,4 +1,4 @@
-//! HEADER
+//! Commands that write and read ledger data.
 
 pub(crate) mod block;
 pub(crate) mod get;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use paths::{Member, Place};
 
-use crate::cli::{Global, Identity};
+use crate::args::{Global, Identity};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 

@@ -2,10 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, CommandFactory};
+use clap::Args;
 use clap_complete::Shell;
 
-use crate::cli::Cli;
 use crate::error::Failure;
 use crate::output::Output;
 
@@ -17,9 +16,9 @@ pub(crate) struct Completions {
 }
 
 impl Completions {
-    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
+    pub(crate) fn run(&self, mut root: clap::Command, output: Output) -> Result<(), Failure> {
         let mut script = Vec::new();
-        clap_complete::generate(self.shell, &mut Cli::command(), "quipu", &mut script);
+        clap_complete::generate(self.shell, &mut root, "quipu", &mut script);
         output.bytes(&script)
     }
 }
@@ -35,8 +34,7 @@ pub(crate) struct Man {
 }
 
 impl Man {
-    pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
-        let mut root = Cli::command();
+    pub(crate) fn run(&self, mut root: clap::Command, output: Output) -> Result<(), Failure> {
         root.build();
         if let Some(dir) = &self.dir {
             return write_all(&root, dir);

@@ -1,4 +1,4 @@
-//! HEADER
+//! Commands for node operators: backups, diagnosis and live monitoring.
 
 pub(crate) mod backup;
 pub(crate) mod doctor;

@@ -5,16 +5,16 @@
 
 use std::path::Path;
 
+use quipu_client::Contact;
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::{Height, TimeMs};
+use quipu_crypto::id::Height;
 use quipu_crypto::key_file;
-use quipu_genesis::text::write_time;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::operation::{Namespace, Version};
-use quipu_node::config::Contact;
 use serde_json::{Value, json};
 
 use crate::error::Failure;
+pub(crate) use crate::error::time_text;
 use crate::output::describe::quoted;
 
 /// Bytes in JSON: text, or `{"hex": "..."}`.
@@ -36,11 +36,6 @@ pub(crate) fn with<const N: usize>(mut object: Value, fields: [(&str, Value); N]
 /// A version in JSON.
 pub(crate) fn version_json(version: Version) -> Value {
     json!({"height": version.height.to_string(), "position": version.position.to_string()})
-}
-
-/// A time as RFC 3339.
-pub(crate) fn time_text(time: TimeMs) -> String {
-    write_time(time)
 }
 
 /// Bytes given on the command line: text, or hex where the user says so.

@@ -13,7 +13,6 @@ use quipu_ledger::receipt::{Certified, Demands, ReceiptFault, Signer};
 use quipu_node::clock;
 use serde_json::{Value, json};
 
-use crate::commands::data::block;
 use crate::error::{Exit, Failure};
 use crate::output::format::{read_block_name, read_duration, time_text, with};
 use crate::rpc::recoveries;
@@ -86,7 +85,7 @@ pub(crate) async fn ask(session: &Session, call: Call, wait: Duration, what: &st
 /// transactions, which would otherwise never get the block that a state proof needs.
 async fn extend_new_chain(session: &Session, wait: Duration) {
     let newest = session.call(Call::Block { height: None }, wait).await;
-    if let Ok((Some(newest), _)) = newest.and_then(block::read)
+    if let Ok((Some(newest), _)) = newest.and_then(crate::rpc::block::read)
         && newest.block.header().executed.height == Height::ZERO
     {
         ask_for_block(session, newest.block.header().time.plus(1), wait).await;

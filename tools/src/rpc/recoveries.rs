@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quipu_client::client::Client;
+use quipu_client::Client;
 use quipu_client::protocol::Call;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::{Block, Items};
@@ -21,10 +21,7 @@ pub(crate) async fn up_to(client: &Client, height: Height, wait: Duration) -> Re
     let mut next = Some(height);
     while let Some(height) = next {
         let answer = client.call(Call::Block { height: Some(height) }, wait).await?;
-        let Some(block) = crate::commands::data::block::read(answer)?
-            .0
-            .map(|executed| executed.block)
-        else {
+        let Some(block) = crate::rpc::block::read(answer)?.0.map(|executed| executed.block) else {
             break;
         };
         found.extend(Recovered::of(&block));

@@ -6,8 +6,8 @@
 
 use std::time::{Duration, Instant};
 
-use quipu_client::client::{Client, ClientError};
 use quipu_client::protocol::{Answer, Call, Receipt, Rejection};
+use quipu_client::{Client, ClientError};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
 

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use quipu_client::change_request::RequestFile;
-use quipu_client::client::{Client, ClientSettings, KnownNetwork};
 use quipu_client::protocol::Answer;
+use quipu_client::{Client, ClientSettings, KnownNetwork};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;

@@ -8,9 +8,9 @@
 use std::sync::PoisonError;
 
 use super::Database;
-use super::schema::Family;
 use crate::store::Store;
 use crate::store::error::StoreError;
+use crate::store::schema::Family;
 
 /// Blocks from one look to the next. Garbage shows only after a merge, which is far rarer.
 const LOOK_EVERY: u32 = 64;

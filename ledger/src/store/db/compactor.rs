@@ -21,9 +21,9 @@ use plan::{Action, Group, Layout, Step};
 
 use super::options::is_log;
 use super::scan::ScanSource;
-use super::schema::Family;
 use super::{Database, MAX_ITERATED_TABLES, open_files};
 use crate::store::error::StoreError;
+use crate::store::schema::Family;
 
 /// Families whose keys only grow. RocksDB empties level 0 of the last two itself, but never merges their tables.
 const APPEND_ONLY: [Family; 5] = [

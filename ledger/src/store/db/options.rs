@@ -11,7 +11,7 @@ use rocksdb::{
 };
 
 use super::open_files;
-use super::schema::Family;
+use crate::store::schema::Family;
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * 1024;

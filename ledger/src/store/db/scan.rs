@@ -12,7 +12,7 @@
 use rocksdb::{ColumnFamily, DB, DBRawIterator, Error, ReadOptions, ReadTier, Snapshot};
 
 use super::options::is_log;
-use super::schema::Family;
+use crate::store::schema::Family;
 
 /// A column family to read.
 #[derive(Clone, Copy)]

@@ -2,9 +2,9 @@
 //!
 //! Invariant: asking reads counters that RocksDB keeps anyway, and no data. What it does not tell is 0.
 
-use super::schema::Family;
 use crate::store::Store;
 use crate::store::error::StoreError;
+use crate::store::schema::Family;
 
 /// What a store holds and how it gets on with its work, over all families.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -11,12 +11,11 @@ use quipu_crypto::id::Height;
 use quipu_crypto::merkle::{self, Frontier};
 use rocksdb::DBRawIterator;
 
-use super;
 use crate::rules;
-use crate::store::db::schema::{Family, decode_header_record, decode_height_key, height_key};
 use crate::store::db::{bulk_read, failed};
 use crate::store::error::{BlockDamage, StoreError};
-use crate::store::{Store, decoded};
+use crate::store::schema::{Family, decode_header_record, decode_height_key, height_key};
+use crate::store::{Store, decoded, log};
 
 /// Blocks in a piece of the tree. A power of two: the roots of whole pieces are nodes of the tree, and the tree above
 /// them has the shape of one whose leaves they are.

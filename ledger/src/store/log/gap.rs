@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::block::{Block, Executed};
 use crate::codec;
 use crate::store::db::Database;
-use crate::store::db::schema::{Family, decode_height_key, meta};
 use crate::store::error::StoreError;
+use crate::store::schema::{Family, decode_height_key, meta};
 use crate::store::{Store, read_meta};
 
 /// Heights of which only the headers are here.

@@ -19,15 +19,15 @@ use crate::execute::Remembered;
 use crate::journal::{Entry, Journal};
 use crate::operation::{Operation, Version};
 use crate::result::Outcome;
-use crate::snapshot::HeaderLink;
 use crate::state::{StateKey, StoredValue};
-use crate::store::db::schema::{Family, HeaderRecord, HistoryRecord, ResultsRecord, height_key, meta};
-use crate::store::db::{Durability, schema};
+use crate::store::db::Durability;
 use crate::store::error::{RecordDamage, StoreError};
 use crate::store::replay::write_only::Unread;
+use crate::store::schema::{Family, HeaderRecord, HistoryRecord, ResultsRecord, height_key, meta};
 use crate::store::state::batch::Derived;
 use crate::store::state::journal;
-use crate::store::{Store, damaged};
+use crate::store::{Store, damaged, schema};
+use crate::sync::HeaderLink;
 use crate::transaction::SignedTransaction;
 
 /// A block that was executed elsewhere, and what came of it.

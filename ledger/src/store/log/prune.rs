@@ -8,13 +8,12 @@
 use quipu_crypto::id::{Height, TimeMs};
 use rocksdb::WriteBatch;
 
-use super;
 use crate::block::Block;
 use crate::execute::replay_boundary;
-use crate::store::Store;
 use crate::store::db::Durability;
-use crate::store::db::schema::{Family, height_key, meta};
 use crate::store::error::StoreError;
+use crate::store::schema::{Family, height_key, meta};
+use crate::store::{Store, log};
 
 /// A state image that is offered to others.
 pub(crate) struct Offered<'s> {

@@ -12,12 +12,11 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height};
 use rocksdb::WriteBatch;
 
-use super;
 use crate::block::Block;
-use crate::store::db::schema::{Family, decode_height_key, height_key};
 use crate::store::db::{Database, Durability, bulk_read, failed};
 use crate::store::error::{BlockDamage, StoreError};
-use crate::store::{Store, decoded};
+use crate::store::schema::{Family, decode_height_key, height_key};
+use crate::store::{Store, decoded, log};
 
 /// Where the log ends.
 pub(crate) struct End {

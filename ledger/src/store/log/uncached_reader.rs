@@ -16,9 +16,9 @@ use super::repair::unreadable;
 use crate::block::Block;
 use crate::store::Store;
 use crate::store::db::options::StoreOptions;
-use crate::store::db::schema::{Family, height_key};
 use crate::store::db::{Database, Mode};
 use crate::store::error::{OpenError, StoreError, is_missing_file};
+use crate::store::schema::{Family, height_key};
 
 /// Memory for blocks of tables, bytes: each is read once.
 const CACHE: usize = 1024 * 1024;

@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use column::Waiting;
 use rocksdb::WriteBatch;
 
-use crate::store::db::schema::{Family, meta};
 use crate::store::db::{Database, Durability};
 use crate::store::error::StoreError;
+use crate::store::schema::{Family, meta};
 
 /// Bytes that may wait here, with what memory takes for each record.
 const ROOM: usize = 512 * 1024 * 1024;

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec;
 use crate::store::db::Database;
-use crate::store::db::schema::Family;
 use crate::store::error::StoreError;
 use crate::store::read_meta;
+use crate::store::schema::Family;
 
 /// The key in `meta` of [`Left`]. Only a verifier's own store has it, which is no node's.
 pub(crate) const LEFT: &[u8] = b"left";

@@ -10,11 +10,11 @@ use rocksdb::WriteBatch;
 use super::read_pool::Readers;
 use super::view::RawRecords;
 use crate::store::Store;
-use crate::store::db::schema::Family;
 use crate::store::db::{Database, bulk_read};
 use crate::store::error::StoreError;
 use crate::store::replay::overlay::Near;
 use crate::store::replay::write_only::Unread;
+use crate::store::schema::Family;
 
 /// Records on their way.
 pub(crate) struct Derived {

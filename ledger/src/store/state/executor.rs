@@ -23,11 +23,11 @@ use crate::journal::Journal;
 use crate::membership::Membership;
 use crate::operation::Version;
 use crate::result::TransactionResult;
-use crate::store::db::schema::{Family, HistoryRecord, ResultsRecord, height_key, meta};
-use crate::store::db::{Durability, schema};
+use crate::store::db::Durability;
 use crate::store::error::{BlockDamage, RecordDamage, StoreError};
 use crate::store::replay::write_only::{Counts, LEFT, Left, Unread};
-use crate::store::{Store, damaged, log, read_executed, read_meta, required};
+use crate::store::schema::{Family, HistoryRecord, ResultsRecord, height_key, meta};
+use crate::store::{Store, damaged, log, read_executed, read_meta, required, schema};
 
 /// Executes blocks, one after the other. There is one for a store.
 pub struct Executor {

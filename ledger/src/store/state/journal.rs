@@ -15,12 +15,12 @@ use crate::execute::Change;
 use crate::journal::{self, Entry, Journal, PIECE, Piece, Place, Places};
 use crate::operation::Version;
 use crate::state::StateKey;
-use crate::store::db::schema::Family;
-use crate::store::db::{Database, bulk_read, failed, schema};
+use crate::store::db::{Database, bulk_read, failed};
 use crate::store::error::{RecordDamage, StoreError};
 use crate::store::replay::overlay::Near;
 use crate::store::replay::write_only::Left;
-use crate::store::{ReadView, damaged, decoded, required};
+use crate::store::schema::Family;
+use crate::store::{ReadView, damaged, decoded, required, schema};
 
 /// Reads the journal as it is after the last executed block. `left` is there where its entries are not.
 pub(crate) fn open(database: &Database, left: Option<&Left>) -> Result<Journal, StoreError> {

@@ -11,10 +11,9 @@ use super::batch::Known;
 use crate::execute::{Remembered, StateView};
 use crate::journal::Place;
 use crate::state::{Digesting, Held, StateKey};
-use crate::store::db::schema;
-use crate::store::db::schema::Family;
 use crate::store::error::StoreError;
-use crate::store::{decoded, required};
+use crate::store::schema::Family;
+use crate::store::{decoded, required, schema};
 
 /// Current entries of the journal that were read for a block.
 pub(crate) type ReadPlaces = HashMap<StateKey, Place>;

@@ -9,10 +9,9 @@ use super::batch::Derived;
 use crate::block::Block;
 use crate::execute::{Effects, Remembered, replay_boundary};
 use crate::operation::Version;
-use crate::store::Store;
-use crate::store::db::schema;
-use crate::store::db::schema::Family;
 use crate::store::error::StoreError;
+use crate::store::schema::Family;
+use crate::store::{Store, schema};
 
 impl Store {
     /// Whether each of `transactions` is known to stand in an executed block, in their order. For one that has not

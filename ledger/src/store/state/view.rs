@@ -14,10 +14,10 @@ use crate::codec;
 use crate::operation::{Namespace, Operation, Version};
 use crate::result::TransactionResult;
 use crate::state::{Entry, StateKey};
-use crate::store::db::schema::{Family, HistoryRecord, ResultsRecord, height_key, meta};
-use crate::store::db::{bulk_read, failed, schema};
+use crate::store::db::{bulk_read, failed};
 use crate::store::error::{BlockDamage, RecordDamage, StoreError};
-use crate::store::{Scan, Store, damaged, decoded};
+use crate::store::schema::{Family, HistoryRecord, ResultsRecord, height_key, meta};
+use crate::store::{Scan, Store, damaged, decoded, schema};
 
 /// One page of a longer answer.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,9 +7,10 @@ use quipu_crypto::id::{BlockId, Height};
 use quipu_ledger::block::Block;
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::codec::{self, DecodeError};
-use quipu_ledger::export::{Chain, ChainError, EXPORT_TITLE, ExportError, ExportFault, Exported, Reader};
+use quipu_ledger::export::{EXPORT_TITLE, ExportError, ExportFault, Exported, Reader};
 use quipu_ledger::store::Gap;
-use quipu_ledger::store::db::schema::{Family, height_key, meta};
+use quipu_ledger::store::schema::{Family, height_key, meta};
+use quipu_ledger::transfer::{Chain, ChainError};
 use quipu_ledger::verify::VerifyError;
 
 use super::network::filled::{CERTIFIED, EXECUTED, TIP};

@@ -9,8 +9,9 @@ use proptest::sample::Index;
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_ledger::backup::{self, MANIFEST_FILE};
 use quipu_ledger::block::Block;
-use quipu_ledger::export::{self, Chain, ExportError};
+use quipu_ledger::export::ExportError;
 use quipu_ledger::store::Store;
+use quipu_ledger::transfer::Chain;
 use quipu_ledger::verify::{self, Level, Place, Report, VerifyError, VerifyOptions};
 
 use super::network::filled::{CERTIFIED, EXECUTED};
@@ -18,7 +19,7 @@ use super::network::raw::original;
 use super::{few, network, records, sound, write};
 
 fn verify_by(genesis: &Block, input: impl Read) -> Result<Report, VerifyError> {
-    export::verify((input, 0), genesis, VerifyOptions::default(), &mut |_| {})
+    quipu_ledger::transfer::verify((input, 0), genesis, VerifyOptions::default(), &mut |_| {})
 }
 
 /// The export of the filled store.
@@ -43,7 +44,7 @@ fn wrong_in(level: Level, genesis: &Block, bytes: &[u8]) -> Option<&'static str>
         level,
         ..VerifyOptions::default()
     };
-    match export::verify((bytes, 0), genesis, options, &mut |_| {}) {
+    match quipu_ledger::transfer::verify((bytes, 0), genesis, options, &mut |_| {}) {
         Ok(report) => report.findings.first().map(|finding| finding.kind),
         Err(VerifyError::Export(_)) => Some("no export"),
         Err(error) => panic!("{error}"),
@@ -57,7 +58,7 @@ fn an_export_proves_what_its_copy_does() {
     let bytes = large();
     let mut seen = Vec::new();
     let input = (bytes, bytes.len() as u64);
-    let report = export::verify(input, &filled.genesis, VerifyOptions::default(), &mut |progress| {
+    let report = quipu_ledger::transfer::verify(input, &filled.genesis, VerifyOptions::default(), &mut |progress| {
         seen.push((progress.done, progress.total));
     });
     let report = report.unwrap();
@@ -74,7 +75,9 @@ fn an_export_becomes_a_backup_of_which_a_node_can_be_made() {
     let genesis = &original().1.genesis;
     let bytes = large();
     let dir = tempfile::tempdir().unwrap();
-    let import = |bytes: &[u8], dir| export::import((bytes, 0), genesis, dir, VerifyOptions::default(), &mut |_| {});
+    let import = |bytes: &[u8], dir| {
+        quipu_ledger::transfer::import((bytes, 0), genesis, dir, VerifyOptions::default(), &mut |_| {})
+    };
     assert!(import(bytes, dir.path()).unwrap().ok());
     let names = std::fs::read_dir(dir.path()).unwrap().count();
     assert_eq!(names, 2, "the manifest and the data, and nothing more");

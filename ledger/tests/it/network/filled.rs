@@ -6,7 +6,7 @@ use quipu_crypto::id::{Height, Incarnation, Slot, Term};
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::{Condition, Operation, Version};
 use quipu_ledger::rules::ChainTip;
-use quipu_ledger::store::db::schema::{PromiseRecord, SignedRecord, VoteRecord};
+use quipu_ledger::store::schema::{PromiseRecord, SignedRecord, VoteRecord};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
 

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 use quipu_ledger::state::StateKey;
-use quipu_ledger::store::db::schema;
-use quipu_ledger::store::db::schema::Family;
+use quipu_ledger::store::schema;
+use quipu_ledger::store::schema::Family;
 use quipu_ledger::verify::{self, Place, Report, VerifyError, VerifyOptions};
 use rocksdb::{DB, IteratorMode, Options};
 use tempfile::TempDir;

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_ledger::block::Block;
-use quipu_ledger::store::db::schema::{Family, meta};
+use quipu_ledger::store::schema::{Family, meta};
 use quipu_ledger::store::{Executor, LogChange, OpenError, Store, StoreError};
 
 use super::disk::Image;
@@ -105,7 +105,7 @@ pub fn log_state(store: &Store, script: &Script) -> Result<LogState, String> {
     let mut certificates = BTreeMap::new();
     for found in store.records(Family::Certificates).map_err(read)? {
         let (key, _) = found.map_err(read)?;
-        let height = quipu_ledger::store::db::schema::decode_height_key(&key).map_err(|error| error.to_string())?;
+        let height = quipu_ledger::store::schema::decode_height_key(&key).map_err(|error| error.to_string())?;
         let certificate = store.certificate(height).map_err(read)?;
         certificates.insert(height, certificate.ok_or("a certificate vanished")?);
     }

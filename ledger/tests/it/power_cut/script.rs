@@ -12,7 +12,7 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::rules::{self, ChainTip};
-use quipu_ledger::store::db::schema::{PromiseRecord, VoteRecord};
+use quipu_ledger::store::schema::{PromiseRecord, VoteRecord};
 use quipu_ledger::store::{Executor, LogChange, Store, StoreError, StoreOptions};
 use quipu_ledger::transaction::SignedTransaction;
 

@@ -3,8 +3,6 @@
 
 use crate::chain;
 mod forgery;
-use crate::network;
-
 use std::collections::BTreeMap;
 
 use chain::*;
@@ -12,9 +10,12 @@ use network::*;
 use proptest::prelude::*;
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Namespace, Operation, Version};
-use quipu_ledger::proof::{AssembledProof, PastPage, ProvenState, Question, StateProof};
+use quipu_ledger::proof::{ProvenState, Question, StateProof};
+use quipu_ledger::prover::{AssembledProof, PastPage};
 use quipu_ledger::receipt::Demands;
 use quipu_ledger::state::StateKey;
+
+use crate::network;
 
 /// What keys hold, by namespace and key.
 type State = BTreeMap<(String, Vec<u8>), (Version, Vec<u8>)>;

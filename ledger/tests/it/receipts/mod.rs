@@ -4,8 +4,7 @@
 use crate::chain;
 mod evidence;
 mod forgery;
-use crate::lies;
-use crate::network;
+use crate::{lies, network};
 mod rewritten;
 mod way;
 
@@ -18,7 +17,8 @@ use quipu_crypto::id::{Height, Term, TransactionId};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::limits::MAX_RECEIPT_BYTES;
-use quipu_ledger::receipt::{Assembled, Demands, Reach, Receipt, ReceiptFault, Signer};
+use quipu_ledger::prover::{Assembled, Reach};
+use quipu_ledger::receipt::{Demands, Receipt, ReceiptFault, Signer};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::store::Store;
 use quipu_ledger::transaction::SignedTransaction;

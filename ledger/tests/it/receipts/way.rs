@@ -3,11 +3,11 @@
 use quipu_crypto::id::{Height, Slot, Term, TransactionId};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::merkle;
-use quipu_ledger::codec;
 use quipu_ledger::evidence::Lie;
 use quipu_ledger::membership::{Member, Membership};
-use quipu_ledger::receipt::{Demands, Footing, Reach, Receipt, ReceiptFault, Step};
-use quipu_ledger::rules;
+use quipu_ledger::prover::Reach;
+use quipu_ledger::receipt::{Demands, Footing, Receipt, ReceiptFault, Step};
+use quipu_ledger::{codec, rules};
 
 use super::NEWEST;
 use super::chain::*;

@@ -10,7 +10,7 @@ use quipu_ledger::proof::Question;
 use quipu_ledger::snapshot::{Chunk, Outlook};
 use quipu_ledger::state::{StateKey, StoredValue};
 use quipu_ledger::store::StoreError;
-use quipu_ledger::store::db::schema::{encode_state_value, height_key, meta};
+use quipu_ledger::store::schema::{encode_state_value, height_key, meta};
 
 use super::chain::{Chain, by, with_newcomer};
 use super::*;

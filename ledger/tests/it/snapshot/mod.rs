@@ -17,11 +17,10 @@ use quipu_crypto::id::{Height, Incarnation, Slot, Term};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::rules::ChainTip;
-use quipu_ledger::snapshot::{
-    Arrival, ArrivalError, Assembled, Deceit, HeaderRun, Image, Past, PastBlock, SignedManifest, Wanted,
-};
-use quipu_ledger::store::db::schema::{Family, VoteRecord};
+use quipu_ledger::snapshot::{Arrival, ArrivalError, Assembled, Deceit, Image, Past, Wanted};
+use quipu_ledger::store::schema::{Family, VoteRecord};
 use quipu_ledger::store::{Executor, LogChange, Store, StoreOptions, Workers};
+use quipu_ledger::sync::{HeaderRun, PastBlock, SignedManifest};
 use quipu_ledger::verify::{self, VerifyOptions};
 use tempfile::TempDir;
 

@@ -8,10 +8,8 @@ use std::time::{Duration, Instant};
 
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
-use quipu_ledger::export;
-use quipu_ledger::store::db::schema;
-use quipu_ledger::store::db::schema::Family;
-use quipu_ledger::store::{LogChange, OnDisk, Store, StoreError, StoreOptions};
+use quipu_ledger::store::schema::Family;
+use quipu_ledger::store::{LogChange, OnDisk, Store, StoreError, StoreOptions, schema};
 use quipu_ledger::verify::{self, Report, VerifyError, VerifyOptions};
 
 use super::{open, small};
@@ -101,7 +99,7 @@ fn an_uncompacted_store_is_read_and_then_compacted_with_few_open_files() {
     let report = verify(old.path(), &blocks).unwrap();
     assert_eq!((report.findings, report.height), (vec![], Height(281)));
     assert!(report.unchecked[0].contains("stray keys"));
-    let exported = export::Chain::open(old.path()).unwrap();
+    let exported = quipu_ledger::transfer::Chain::open(old.path()).unwrap();
     assert!(
         exported
             .blocks()

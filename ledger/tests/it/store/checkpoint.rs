@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use quipu_crypto::id::{Height, Incarnation, Slot, Term};
-use quipu_ledger::store::db::schema::{Family, PromiseRecord, SignedRecord, VoteRecord, meta};
+use quipu_ledger::store::schema::{Family, PromiseRecord, SignedRecord, VoteRecord, meta};
 use quipu_ledger::store::{Executor, LogChange, Store};
 
 use super::crash::{chain, number, tiny};

@@ -4,9 +4,8 @@ use std::path::Path;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::block::{Block, HEADER_VERSION};
-use quipu_ledger::store::db::schema;
-use quipu_ledger::store::db::schema::Family;
-use quipu_ledger::store::{BlockDamage, Executor, LogChange, RecordDamage, Store, StoreError};
+use quipu_ledger::store::schema::Family;
+use quipu_ledger::store::{BlockDamage, Executor, LogChange, RecordDamage, Store, StoreError, schema};
 
 use super::{append, create, open};
 use crate::model::{self, BlockPlan, TransactionPlan};

@@ -7,8 +7,7 @@ use quipu_ledger::execute::Remembered;
 use quipu_ledger::limits::REPLAY_PURGE_STEP_MS;
 use quipu_ledger::operation::{Condition, Namespace};
 use quipu_ledger::rules;
-use quipu_ledger::store::db::schema;
-use quipu_ledger::store::{Executor, Store, StoreError, Workers};
+use quipu_ledger::store::{Executor, Store, StoreError, Workers, schema};
 
 use super::{append, assert_equal, create, open, small};
 use crate::model::{self, Model};

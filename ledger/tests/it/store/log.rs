@@ -4,7 +4,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_ledger::block::Block;
 use quipu_ledger::rules::ChainTip;
-use quipu_ledger::store::db::schema::{PromiseRecord, SignedRecord, VoteRecord};
+use quipu_ledger::store::schema::{PromiseRecord, SignedRecord, VoteRecord};
 use quipu_ledger::store::{Executor, LogChange, Store, StoreError};
 
 use super::{append, create, open};

@@ -21,9 +21,8 @@ use quipu_crypto::id::{Height, Incarnation};
 use quipu_ledger::block::Block;
 use quipu_ledger::execute::Progress;
 use quipu_ledger::state::StateKey;
-use quipu_ledger::store::db::schema;
-use quipu_ledger::store::db::schema::Family;
-use quipu_ledger::store::{LogChange, Store, StoreOptions};
+use quipu_ledger::store::schema::Family;
+use quipu_ledger::store::{LogChange, Store, StoreOptions, schema};
 
 /// Small enough that many tests run side by side.
 fn small() -> StoreOptions {

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use quipu_crypto::id::{Incarnation, NetworkId};
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::Namespace;
-use quipu_ledger::store::db::schema::Family;
+use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{Executor, LogChange, OpenError, Store, StoreError};
 
 use super::{append, create, open};

@@ -9,8 +9,8 @@ use quipu_ledger::execute::Remembered;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::state::{StateKey, StoredValue};
-use quipu_ledger::store::db::schema;
-use quipu_ledger::store::db::schema::{
+use quipu_ledger::store::schema;
+use quipu_ledger::store::schema::{
     HeaderRecord, HistoryRecord, PromiseRecord, ResultsRecord, SignedRecord, VoteRecord,
 };
 

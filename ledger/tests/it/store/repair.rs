@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
-use quipu_ledger::store::db::schema;
-use quipu_ledger::store::db::schema::Family;
-use quipu_ledger::store::{BlockDamage, Executor, LogChange, OnDisk, Store, StoreError};
+use quipu_ledger::store::schema::Family;
+use quipu_ledger::store::{BlockDamage, Executor, LogChange, OnDisk, Store, StoreError, schema};
 use rocksdb::DB;
 
 use super::damage::{change, raw};

@@ -1,9 +1,7 @@
 //! Applies contacts to a list of nodes: a contact gives the node with its key another address.
 
-use quipu_node::config::Contact;
-
-use super::Endpoint;
 use super::remote_node::Node;
+use crate::{Contact, Endpoint};
 
 /// The nodes of `endpoints`, those with a contact first. The listed address stays as a fallback, so a contact that is
 /// out of date does no harm.

@@ -7,9 +7,9 @@ use quinn::{ClientConfig, ConnectionError};
 use quipu_crypto::key::PublicKey;
 use tokio::time::timeout;
 
-use super::ClientSettings;
 use super::connection::Link;
 use super::remote_node::Failure;
+use crate::ClientSettings;
 use crate::protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CloseCode};
 use crate::transport::connect::{Sockets, first_to_connect};
 use crate::transport::quic;

@@ -15,11 +15,11 @@ use quipu_ledger::block::Block;
 use quipu_ledger::limits::{MAX_BLOCK_BYTES, MAX_RECEIPT_BYTES};
 use quipu_ledger::receipt::{Certification, Certified};
 use quipu_ledger::{codec, membership};
-use quipu_node::config::Contact;
 
 use super::contacts::routes;
 use super::remote_node::Node;
 use super::router::Router;
+use crate::Contact;
 use crate::protocol::{Answer, AnyCall, Call, MEMBERSHIP_PROOF};
 
 /// Longest wait for the proof of a node that may be anybody.
@@ -27,7 +27,7 @@ const PROOF_WAIT: Duration = Duration::from_secs(5);
 /// Longest wait for the membership block, which can be large. The call's own deadline applies too.
 const BLOCK_WAIT: Duration = Duration::from_secs(60);
 
-/// A network as a client knows it, for [`super::Client::for_network`].
+/// A network as a client knows it, for [`crate::Client::for_network`].
 #[derive(Clone, Debug)]
 pub struct KnownNetwork {
     genesis: Block,
@@ -97,13 +97,16 @@ impl KnownNetwork {
     }
 
     /// Calls every node but the one with this data directory.
-    pub(crate) fn without(mut self, own: Incarnation) -> Self {
+    #[doc(hidden)] // For nodes, which must not ask themselves.
+    #[must_use]
+    pub fn without(mut self, own: Incarnation) -> Self {
         self.selection = Selection::Without(own);
         self
     }
 
     /// Starts from `block`, if that is a later membership block of this network.
-    pub(crate) fn trusting(mut self, block: Block) -> Self {
+    #[must_use]
+    pub fn trusting(mut self, block: Block) -> Self {
         let (header, known) = (block.header(), self.membership.header());
         if header.network == known.network && header.height > known.height && block.membership().is_some() {
             self.membership = block;

@@ -9,10 +9,11 @@ use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::range::KeyRange;
 use serde_bytes::ByteBuf;
 
-use super::{Client, ClientError, Request};
+use super::Request;
 use crate::protocol::{
     Answer, AnyCall, Call, Consistency, Entry, ExtendedCall, MAX_PAGE_ENTRIES, Unavailable, VersionEntry,
 };
+use crate::{Client, ClientError};
 
 /// Options of scans and of [`Client::history`]. The default is a linearizable read of everything.
 ///

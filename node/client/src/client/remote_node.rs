@@ -9,14 +9,13 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use quipu_crypto::key::PublicKey;
-use quipu_node::limits::RETRY_AFTER_MS;
 use tokio::time::Instant;
 
-use super::Endpoint;
 use super::connection::{Link, LinkError, Turn};
 use super::dial::{Dialler, failure};
 use super::throttle::Throttle;
-use crate::protocol::{Answer, AnyCall, CLIENT_ALPN_2, Call, CloseCode, Rejection};
+use crate::Endpoint;
+use crate::protocol::{Answer, AnyCall, CLIENT_ALPN_2, Call, CloseCode, RETRY_AFTER_MS, Rejection};
 use crate::transport::tls::protocol;
 
 /// Why a node gave no answer.

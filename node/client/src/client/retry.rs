@@ -7,9 +7,9 @@ use quipu_crypto::id::TransactionId;
 use quipu_crypto::key::PublicKey;
 
 use super::remote_node::Failure;
-use super::{ClientError, Endpoint};
 use crate::protocol::{Answer, CloseCode, Rejection, Unavailable};
 use crate::transport::resolve::DnsError;
+use crate::{ClientError, Endpoint};
 
 /// The last that is known of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]

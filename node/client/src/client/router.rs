@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
-use quipu_node::network::dial::jittered;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::ClientError;
 use super::dial::Dialler;
 use super::remote_node::{Encoded, Failure, Node};
 use super::retry::{Attempts, Next};
+use crate::ClientError;
 use crate::protocol::{Answer, AnyCall, Call};
+use crate::transport::connect::jittered;
 use crate::transport::resolve::pending_error;
 
 /// Pause after every node has been asked in vain; it doubles.

@@ -9,9 +9,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quipu_node::limits::RETRY_AFTER_MS;
-
-use crate::protocol::{Answer, Rejection};
+use crate::protocol::{Answer, RETRY_AFTER_MS, Rejection};
 
 /// A node that has refused nothing for so long is not busy any more.
 const CALM: Duration = Duration::from_secs(1);

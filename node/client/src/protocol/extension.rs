@@ -39,14 +39,16 @@ pub enum ExtendedCall {
 
 /// A call of either version of the protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AnyCall {
+pub enum AnyCall {
+    /// A call of `quipu-client/1`.
     Base(Call),
+    /// A call that needs `quipu-client/2`.
     Extended(ExtendedCall),
 }
 
 impl AnyCall {
     /// The bytes that follow the number in a request.
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         match self {
             Self::Base(call) => codec::encode(call),
             Self::Extended(call) => codec::encode(&(EXTENSION_TAG, call)),
@@ -54,7 +56,7 @@ impl AnyCall {
     }
 
     /// Reads a request, and returns its number and its call.
-    pub(crate) fn decode_request(bytes: &[u8]) -> Result<(u64, Self), DecodeError> {
+    pub fn decode_request(bytes: &[u8]) -> Result<(u64, Self), DecodeError> {
         match codec::decode(bytes, MAX_REQUEST_BYTES) {
             Ok(Request { number, call }) => Ok((number, Self::Base(call))),
             Err(error) => match codec::decode::<(u64, u8, ExtendedCall)>(bytes, MAX_REQUEST_BYTES) {
@@ -65,7 +67,7 @@ impl AnyCall {
     }
 
     /// Whether the call may wait long for something to happen.
-    pub(crate) const fn waits(&self) -> bool {
+    pub const fn waits(&self) -> bool {
         matches!(self, Self::Base(call) if call.waits())
     }
 }

@@ -4,7 +4,7 @@
 
 use quipu_crypto::hash::{HASH_LENGTH, Hash};
 use quipu_crypto::id::Height;
-use quipu_ledger::snapshot::{HeaderRun, PastBlock, SignedManifest};
+use quipu_ledger::sync::{HeaderRun, PastBlock, SignedManifest};
 use serde::{Deserialize, Serialize};
 
 /// What is wanted.

@@ -15,7 +15,7 @@ impl CloseCode {
     ];
 
     /// As it travels in the application close of QUIC.
-    pub(crate) const fn number(self) -> VarInt {
+    pub const fn number(self) -> VarInt {
         VarInt::from_u32(self as u32)
     }
 
@@ -44,6 +44,6 @@ impl CloseCode {
 }
 
 /// Closes a connection; what was written and not yet acknowledged may be lost.
-pub(crate) fn close(connection: &quinn::Connection, code: CloseCode) {
+pub fn close(connection: &quinn::Connection, code: CloseCode) {
     connection.close(code.number(), code.meaning().as_bytes());
 }

@@ -16,14 +16,14 @@ const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(100);
 
 /// Sockets for outgoing connections only, bound when first needed.
 #[derive(Debug, Default)]
-pub(crate) struct Sockets {
+pub struct Sockets {
     ipv4: Mutex<Option<quinn::Endpoint>>,
     ipv6: Mutex<Option<quinn::Endpoint>>,
 }
 
 impl Sockets {
     /// The socket that can reach `address`.
-    pub(crate) fn towards(&self, address: SocketAddr) -> io::Result<quinn::Endpoint> {
+    pub fn towards(&self, address: SocketAddr) -> io::Result<quinn::Endpoint> {
         let (slot, any) = match address {
             SocketAddr::V4(_) => (&self.ipv4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))),
             SocketAddr::V6(_) => (&self.ipv6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))),
@@ -38,7 +38,7 @@ impl Sockets {
     }
 
     /// Takes out the sockets that were bound, so that the caller can close them.
-    pub(crate) fn take(&self) -> Vec<quinn::Endpoint> {
+    pub fn take(&self) -> Vec<quinn::Endpoint> {
         let take = |slot: &Mutex<Option<quinn::Endpoint>>| slot.lock().unwrap_or_else(PoisonError::into_inner).take();
         [&self.ipv4, &self.ipv6].into_iter().filter_map(take).collect()
     }
@@ -49,7 +49,7 @@ impl Sockets {
 ///
 /// # Errors
 /// The error of each address, in the order in which they failed.
-pub(crate) async fn first_to_connect<T, E, F>(
+pub async fn first_to_connect<T, E, F>(
     addresses: Vec<SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,
 ) -> Result<T, Vec<E>>
@@ -66,4 +66,11 @@ where
             Err(_slow) => {}
         }
     }
+}
+
+/// Between half of `pause` and all of it, so that nodes do not act in step.
+pub fn jittered(pause: Duration) -> Duration {
+    let chance = quipu_crypto::random::bytes::<1>().unwrap_or([u8::MAX]);
+    let share = f64::from(u8::from_be_bytes(chance)) / f64::from(u8::MAX);
+    pause.mul_f64(share.midpoint(1.0))
 }

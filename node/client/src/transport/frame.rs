@@ -5,7 +5,6 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_ledger::codec::{self, DecodeError};
-use quipu_node::protocol::peer::{MAX_PEER_FRAME_BYTES, PeerFrame};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -41,27 +40,13 @@ pub enum FrameError {
 
 impl FrameError {
     /// Whether the other side broke the protocol, as opposed to having gone away.
-    pub(crate) const fn is_protocol(&self) -> bool {
+    pub const fn is_protocol(&self) -> bool {
         matches!(self, Self::TooLong { .. } | Self::Decode(_))
     }
 }
 
-/// The bytes of a frame between nodes, without its length.
-#[must_use]
-pub fn encode_frame(frame: &PeerFrame) -> Bytes {
-    codec::encode(frame).into()
-}
-
-/// Reads a frame between nodes from its bytes, strictly.
-///
-/// # Errors
-/// [`DecodeError`] where it is too long, malformed or not canonical.
-pub fn decode_frame(bytes: &[u8]) -> Result<PeerFrame, DecodeError> {
-    codec::decode(bytes, MAX_PEER_FRAME_BYTES)
-}
-
 /// A value with its length before it.
-pub(crate) fn framed<T: Serialize>(value: &T) -> Bytes {
+pub fn framed<T: Serialize>(value: &T) -> Bytes {
     let mut batch = Batch::default();
     batch.push(&codec::encode(value).into());
     batch.small.freeze()
@@ -69,7 +54,7 @@ pub(crate) fn framed<T: Serialize>(value: &T) -> Bytes {
 
 /// Reads frames from a stream. Dropping a waiting [`Self::next`] loses nothing.
 #[derive(Debug)]
-pub(crate) struct FrameReader<R> {
+pub struct FrameReader<R> {
     source: R,
     buffer: BytesMut,
     cap: usize,
@@ -77,7 +62,7 @@ pub(crate) struct FrameReader<R> {
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Frames of at most `cap` bytes.
-    pub(crate) fn new(source: R, cap: usize) -> Self {
+    pub fn new(source: R, cap: usize) -> Self {
         Self {
             source,
             buffer: BytesMut::new(),
@@ -86,12 +71,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// The next frame's bytes, or none where the stream ended after a whole frame.
-    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
         self.next_with_progress(|| {}).await
     }
 
     /// Like [`Self::next`]; calls `progress` whenever a further part of the frame has arrived, but not all of it.
-    pub(crate) async fn next_with_progress(&mut self, progress: impl Fn()) -> Result<Option<Bytes>, FrameError> {
+    pub async fn next_with_progress(&mut self, progress: impl Fn()) -> Result<Option<Bytes>, FrameError> {
         loop {
             if let Some(frame) = self.buffered()? {
                 return Ok(Some(frame));
@@ -113,7 +98,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// The next frame as a value, strictly.
-    pub(crate) async fn value<T: Serialize + DeserializeOwned>(&mut self) -> Result<Option<T>, FrameError> {
+    pub async fn value<T: Serialize + DeserializeOwned>(&mut self) -> Result<Option<T>, FrameError> {
         match self.next().await? {
             Some(frame) => Ok(Some(codec::decode(&frame, self.cap)?)),
             None => Ok(None),
@@ -121,7 +106,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// The next frames may have another cap.
-    pub(crate) const fn set_cap(&mut self, cap: usize) {
+    pub const fn set_cap(&mut self, cap: usize) {
         self.cap = cap;
     }
 
@@ -143,14 +128,14 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
 /// Frames on their way into a stream: small ones share a chunk, so that many cost one write.
 #[derive(Debug, Default)]
-pub(crate) struct Batch {
+pub struct Batch {
     chunks: Vec<Bytes>,
     small: BytesMut,
 }
 
 impl Batch {
     /// Adds a frame with its length before it.
-    pub(crate) fn push(&mut self, frame: &Bytes) {
+    pub fn push(&mut self, frame: &Bytes) {
         // Callers cap frames far below 4 GiB; a longer one would be refused by its reader.
         self.small.put_u32(u32::try_from(frame.len()).unwrap_or(u32::MAX));
         if frame.len() <= SMALL_FRAME {
@@ -162,7 +147,7 @@ impl Batch {
     }
 
     /// Writes all of it; the batch is empty then.
-    pub(crate) async fn write(&mut self, stream: &mut quinn::SendStream) -> Result<(), quinn::WriteError> {
+    pub async fn write(&mut self, stream: &mut quinn::SendStream) -> Result<(), quinn::WriteError> {
         if !self.small.is_empty() {
             self.chunks.push(self.small.split().freeze());
         }

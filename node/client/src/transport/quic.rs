@@ -17,9 +17,9 @@ use socket2::{Domain, SockRef, Socket, Type};
 /// Most bytes in flight on one stream.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 /// Most bytes in flight on a connection to a peer, each way: two streams and room.
-pub(crate) const PEER_WINDOW: u32 = 9 * 1024 * 1024;
+pub const PEER_WINDOW: u32 = 9 * 1024 * 1024;
 /// Most unread bytes from one client.
-pub(crate) const CLIENT_WINDOW: u32 = 1024 * 1024;
+pub const CLIENT_WINDOW: u32 = 1024 * 1024;
 /// Most unread bytes from one who is not yet known: nothing to speak of.
 const STRANGER_WINDOW: u32 = 16 * 1024;
 /// What may be written and not yet acknowledged. Above two streams' windows, so that streams do not stop each other.
@@ -41,7 +41,7 @@ const RECEIVE_BUFFER: usize = 4 * 1024 * 1024;
 /// Longest payload of a UDP datagram over IPv4, bytes.
 const LONGEST_DATAGRAM: u32 = 65_507;
 /// Streams from a peer on one connection: control and log, or bulk.
-pub(crate) const PEER_STREAMS: u8 = 2;
+pub const PEER_STREAMS: u8 = 2;
 
 const _: () = assert!(PACKETS_AT_ONCE * (LARGEST_PACKET as u32) < LONGEST_DATAGRAM);
 const _: () = assert!(2 * STREAM_WINDOW < PEER_WINDOW);
@@ -49,11 +49,11 @@ const _: () = assert!(2 * (STREAM_WINDOW as u64) < SEND_WINDOW);
 
 /// Times of a connection.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Times {
+pub struct Times {
     /// Silent for so long: gone.
-    pub(crate) idle: Duration,
+    pub idle: Duration,
     /// Kept alive so often; left to the other side where none is given.
-    pub(crate) keep_alive: Option<Duration>,
+    pub keep_alive: Option<Duration>,
 }
 
 fn base(times: Times) -> TransportConfig {
@@ -77,14 +77,14 @@ fn base(times: Times) -> TransportConfig {
 }
 
 /// For accepted connections: no streams and a small window until the key is known to be allowed.
-pub(crate) fn accepting(times: Times) -> TransportConfig {
+pub fn accepting(times: Times) -> TransportConfig {
     let mut config = base(times);
     config.receive_window(VarInt::from_u32(STRANGER_WINDOW));
     config
 }
 
 /// For connections that this node dials to a peer.
-pub(crate) fn dialling(times: Times) -> TransportConfig {
+pub fn dialling(times: Times) -> TransportConfig {
     let mut config = base(times);
     config
         .receive_window(VarInt::from_u32(PEER_WINDOW))
@@ -93,20 +93,20 @@ pub(crate) fn dialling(times: Times) -> TransportConfig {
 }
 
 /// For connections of a client to a node: the answers come on the client's own stream.
-pub(crate) fn calling(times: Times) -> TransportConfig {
+pub fn calling(times: Times) -> TransportConfig {
     let mut config = base(times);
     config.receive_window(VarInt::from_u32(PEER_WINDOW));
     config
 }
 
 /// Lets an accepted peer open its streams.
-pub(crate) fn welcome_peer(connection: &quinn::Connection) {
+pub fn welcome_peer(connection: &quinn::Connection) {
     connection.set_receive_window(VarInt::from_u32(PEER_WINDOW));
     connection.set_max_concurrent_uni_streams(VarInt::from(PEER_STREAMS));
 }
 
 /// Lets an accepted client open its stream.
-pub(crate) fn welcome_client(connection: &quinn::Connection) {
+pub fn welcome_client(connection: &quinn::Connection) {
     connection.set_receive_window(VarInt::from_u32(CLIENT_WINDOW));
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(1));
 }
@@ -115,7 +115,7 @@ pub(crate) fn welcome_client(connection: &quinn::Connection) {
 ///
 /// A node that was killed comes back with the same key for stateless resets, and takes any connection id for one of
 /// its own, so it can tell the others at once that it has forgotten their connections.
-pub(crate) fn endpoint(secret: &SecretKey) -> EndpointConfig {
+pub fn endpoint(secret: &SecretKey) -> EndpointConfig {
     let seed = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &secret.to_pkcs8_der());
     let derived = ring::hmac::sign(&seed, b"quipu v1 stateless reset");
     let reset = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, derived.as_ref());
@@ -126,7 +126,7 @@ pub(crate) fn endpoint(secret: &SecretKey) -> EndpointConfig {
 }
 
 /// Parameters of a client's socket.
-pub(crate) fn client_endpoint() -> EndpointConfig {
+pub fn client_endpoint() -> EndpointConfig {
     let mut config = EndpointConfig::default();
     large_packets(&mut config);
     config
@@ -136,7 +136,7 @@ pub(crate) fn client_endpoint() -> EndpointConfig {
 ///
 /// The usual 208 KiB overflow when clients send all at once; what is lost then costs its senders time, and the peers
 /// their calm. Where the system allows less (`net.core.rmem_max`), that is taken.
-pub(crate) fn socket(address: SocketAddr) -> io::Result<UdpSocket> {
+pub fn socket(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = bind(address)?;
     if let Err(error) = SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER) {
         tracing::debug!(%error, "keeping the default room at the socket");
@@ -145,7 +145,7 @@ pub(crate) fn socket(address: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 /// Binds a UDP socket. `[::]` means every interface with both IP versions, or with IPv4 on a machine without IPv6.
-pub(crate) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
+pub fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     if address.ip() != Ipv6Addr::UNSPECIFIED {
         return UdpSocket::bind(address);
     }

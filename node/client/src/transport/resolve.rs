@@ -37,7 +37,7 @@ struct Name {
 
 /// Why a name has no address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum DnsError {
+pub enum DnsError {
     #[error("the DNS look-up of {name} failed: {reason}")]
     Failed { name: String, reason: String },
     #[error("the DNS look-up of {name} has not answered yet; check this machine's resolvers")]
@@ -46,7 +46,7 @@ pub(crate) enum DnsError {
 
 /// The addresses of all these `host:port` names, in order. Waits at most `patience` for names that were never
 /// resolved, and only while no other has an address.
-pub(crate) async fn resolve(names: &[String], patience: Duration) -> Result<Vec<SocketAddr>, DnsError> {
+pub async fn resolve(names: &[String], patience: Duration) -> Result<Vec<SocketAddr>, DnsError> {
     let literal = |name: &String| name.parse::<SocketAddr>().ok();
     let known: Vec<watch::Receiver<Name>> = names.iter().map(|name| refresh(name, literal(name))).collect();
     let has_address = known.iter().any(|name| !name.borrow().addresses.is_empty());
@@ -69,7 +69,7 @@ pub(crate) async fn resolve(names: &[String], patience: Duration) -> Result<Vec<
 }
 
 /// Like [`resolve`], but waits as long as a look-up can take, unless each name has failed before.
-pub(crate) async fn first_answer(names: &[String]) -> Result<Vec<SocketAddr>, DnsError> {
+pub async fn first_answer(names: &[String]) -> Result<Vec<SocketAddr>, DnsError> {
     let has_failed = |name: &String| matches!(pending_error(name), Some(DnsError::Failed { .. }));
     let patience = if names.iter().all(has_failed) {
         FRESH_ANSWER_WAIT
@@ -80,7 +80,7 @@ pub(crate) async fn first_answer(names: &[String]) -> Result<Vec<SocketAddr>, Dn
 }
 
 /// Why `name` has no address so far, if it was looked up and has none.
-pub(crate) fn pending_error(name: &str) -> Option<DnsError> {
+pub fn pending_error(name: &str) -> Option<DnsError> {
     let names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
     names.get(name)?.borrow().error_for(name)
 }

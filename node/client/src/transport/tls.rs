@@ -24,14 +24,14 @@ use rustls::{
 };
 
 /// The name that dialled nodes are given; nothing depends on it, and it is not sent.
-pub(crate) const SERVER_NAME: &str = "node.quipu";
+pub const SERVER_NAME: &str = "node.quipu";
 
 /// Set if a dialled node showed another key than the expected one. The node has not proven that it holds this key.
-pub(crate) type OtherKey = Arc<OnceLock<PublicKey>>;
+pub type OtherKey = Arc<OnceLock<PublicKey>>;
 
 /// The node's or client's own key in the form in which TLS signs with it.
 #[derive(Clone)]
-pub(crate) struct Identity {
+pub struct Identity {
     provider: Arc<CryptoProvider>,
     key: Arc<CertifiedKey>,
 }
@@ -44,7 +44,7 @@ impl fmt::Debug for Identity {
 
 impl Identity {
     /// Takes a secret key.
-    pub(crate) fn new(secret: &SecretKey) -> Result<Self, Error> {
+    pub fn new(secret: &SecretKey) -> Result<Self, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let der = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(secret.to_pkcs8_der().to_vec()));
         let signer = provider.key_provider.load_private_key(der)?;
@@ -56,7 +56,7 @@ impl Identity {
     }
 
     /// TLS of the accepting side, for any of these protocols.
-    pub(crate) fn server(&self, alpn: &[&[u8]]) -> Result<QuicServerConfig, Error> {
+    pub fn server(&self, alpn: &[&[u8]]) -> Result<QuicServerConfig, Error> {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(Arc::new(AnyKey(self.provider.signature_verification_algorithms)))
@@ -69,16 +69,12 @@ impl Identity {
     }
 
     /// TLS of the dialling side: only `expected` will do, and only this protocol.
-    pub(crate) fn client(&self, expected: PublicKey, alpn: &[u8]) -> Result<(QuicClientConfig, OtherKey), Error> {
+    pub fn client(&self, expected: PublicKey, alpn: &[u8]) -> Result<(QuicClientConfig, OtherKey), Error> {
         self.client_offering(expected, &[alpn])
     }
 
     /// Like [`Self::client`], but the other side chooses one of several protocols.
-    pub(crate) fn client_offering(
-        &self,
-        expected: PublicKey,
-        alpns: &[&[u8]],
-    ) -> Result<(QuicClientConfig, OtherKey), Error> {
+    pub fn client_offering(&self, expected: PublicKey, alpns: &[&[u8]]) -> Result<(QuicClientConfig, OtherKey), Error> {
         let other = OtherKey::default();
         let mut config = self.client_tls(expected, &[], Arc::clone(&other))?;
         config.alpn_protocols = alpns.iter().map(|name| name.to_vec()).collect();
@@ -87,7 +83,7 @@ impl Identity {
     }
 
     /// The same before QUIC, so that tests can make a worse client of it.
-    pub(crate) fn client_tls(&self, expected: PublicKey, alpn: &[u8], other: OtherKey) -> Result<ClientConfig, Error> {
+    pub fn client_tls(&self, expected: PublicKey, alpn: &[u8], other: OtherKey) -> Result<ClientConfig, Error> {
         let verifier = PinnedKey {
             other,
             expected,
@@ -107,7 +103,7 @@ impl Identity {
 }
 
 /// The key that the other side of a connection has proven to hold.
-pub(crate) fn proven_key(connection: &quinn::Connection) -> Option<PublicKey> {
+pub fn proven_key(connection: &quinn::Connection) -> Option<PublicKey> {
     let identity = connection
         .peer_identity()?
         .downcast::<Vec<CertificateDer<'static>>>()
@@ -119,7 +115,7 @@ pub(crate) fn proven_key(connection: &quinn::Connection) -> Option<PublicKey> {
 }
 
 /// The protocol that both sides agreed on.
-pub(crate) fn protocol(connection: &quinn::Connection) -> Option<Vec<u8>> {
+pub fn protocol(connection: &quinn::Connection) -> Option<Vec<u8>> {
     let data = connection.handshake_data()?.downcast::<HandshakeData>().ok()?;
     data.protocol
 }

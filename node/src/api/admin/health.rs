@@ -14,7 +14,7 @@ use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::store::Store;
 use tokio::sync::{Mutex, oneshot};
 
-use crate::event_loop::RunEvent;
+use crate::inbox::RunEvent;
 use crate::membership::Members;
 use crate::mempool::ingress::DoorLoad;
 use crate::network::{ClientCount, Peers};

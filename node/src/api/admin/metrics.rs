@@ -13,11 +13,11 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
+use quipu_client::protocol::metrics::{TimesRead, highest};
 
 pub use self::catalogue::CATALOGUE;
 use self::sample::Reading;
 use super::health::{Failing, Health};
-use crate::telemetry::latency::{TimesRead, highest};
 
 /// The type of the text.
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -3,7 +3,7 @@
 use quipu_client::protocol::Unavailable;
 use quipu_crypto::id::Height;
 use quipu_ledger::certificate::Certificate;
-use quipu_ledger::store::db::schema::{Family, decode_height_key, height_key};
+use quipu_ledger::store::schema::{Family, decode_height_key, height_key};
 use quipu_ledger::store::{Store, StoreError};
 use serde::Serialize;
 use utoipa::ToSchema;

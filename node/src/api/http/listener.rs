@@ -25,9 +25,9 @@ use tokio::time::timeout;
 use tokio_io_timeout::TimeoutStream;
 use tower::ServiceExt as _;
 
-use super::Proxy;
 use super::credentials::Credentials;
 use super::rate_limit::{Seat, Visitor, Visitors};
+use crate::config::Proxy;
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_WAIT: Duration = Duration::from_secs(5);

@@ -1,11 +1,11 @@
-//! HEADER
+//! The handlers of the HTTP API, one module for each group of routes.
 
-pub(crate) mod blocks;
-pub(crate) mod events;
-pub(crate) mod explorer;
-pub(crate) mod history;
-pub(crate) mod login;
-pub(crate) mod network;
-pub(crate) mod search;
-pub(crate) mod state;
-pub(crate) mod transactions;
+pub(super) mod blocks;
+pub(super) mod events;
+pub(super) mod explorer;
+pub(super) mod history;
+pub(super) mod login;
+pub(super) mod network;
+pub(super) mod search;
+pub(super) mod state;
+pub(super) mod transactions;

@@ -5,8 +5,8 @@
 use quipu_client::protocol::{Answer, MEMBERSHIP_PROOF, Unavailable};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::limits::{MAX_PROOF_BYTES, MAX_RECEIPT_BYTES};
-use quipu_ledger::proof::{AssembledProof, Question};
-use quipu_ledger::receipt::{Assembled, Reach};
+use quipu_ledger::proof::Question;
+use quipu_ledger::prover::{Assembled, AssembledProof, Reach};
 use quipu_ledger::store::StoreError;
 
 use super::{ClientService, page_entries};

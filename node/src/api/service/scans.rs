@@ -1,9 +1,9 @@
 //! Scans of the state. Those at an earlier height are answered from the key history, or from the state journal if this
 //! node lacks that part of the history.
 
-use quipu_client::protocol::{Answer, Entry, ExtendedCall};
+use quipu_client::protocol::{Answer, Entry, ExtendedCall, Unavailable};
 use quipu_crypto::id::Height;
-use quipu_ledger::proof::PastPage;
+use quipu_ledger::prover::PastPage;
 use quipu_ledger::range::KeyRange;
 use quipu_ledger::state;
 use quipu_ledger::store::{Page, StoreError};
@@ -23,7 +23,12 @@ impl ClientService {
             at,
             limit,
             consistency,
-        } = call;
+        } = call
+        else {
+            return Answer::Unavailable(Unavailable::Invalid(
+                "this node does not support the request".to_owned(),
+            ));
+        };
         self.read(consistency, || self.scan(&range, after.as_ref(), at, limit))
             .await
     }

@@ -17,8 +17,10 @@ use tokio::time::{sleep, timeout};
 
 use super::{Echo, Node, Raw, clock, key, loopback, network_id, pair};
 use crate::network::tests::{Held, directory_of};
-use crate::network::{Directory, NetworkSettings, PeerAddress, encode_frame};
-use crate::protocol::peer::{BULK_ALPN, MAX_PEER_FRAME_BYTES, PEER_ALPN, PEER_VERSION, PeerFrame, Preamble};
+use crate::network::{Directory, NetworkSettings, PeerAddress};
+use crate::protocol::peer::{
+    BULK_ALPN, MAX_PEER_FRAME_BYTES, PEER_ALPN, PEER_VERSION, PeerFrame, Preamble, encode_frame,
+};
 
 const MEMBER: u32 = 100;
 const STRANGER: u32 = 200;

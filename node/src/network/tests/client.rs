@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quipu_client::client::{Client, ClientError, ClientSettings, Endpoint};
 use quipu_client::protocol::{Answer, Call, CloseCode, Receipt, Rejection, Unavailable};
+use quipu_client::{Client, ClientError, ClientSettings, Endpoint};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
@@ -23,7 +23,7 @@ use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, Transact
 use crate::network::tests::{Echo, Held, Node, key, loopback, network_id};
 use crate::network::{CallHandler, Directory};
 use crate::protocol::responder::Reply;
-use crate::sync::tests::status;
+use crate::sync::peer_set::tests::status;
 
 /// The seed of the member that calls.
 const MEMBER: u32 = 100;
@@ -322,7 +322,7 @@ async fn who_had_to_go_elsewhere_comes_back_to_the_leader() {
     let client = client(&[&leader, &other]);
     assert_eq!(client.submit(&transaction(), LONG).await.unwrap(), executed());
     let begun = Instant::now();
-    while client.router().preferred.load(Ordering::Relaxed) != 0 {
+    while client.preferred_index() != 0 {
         assert!(begun.elapsed() < LONG, "it stays with who only passes on");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -395,7 +395,7 @@ async fn who_leads_far_away_gets_all_transactions_soon_though_another_is_connect
             })
         })
         .collect();
-    let prefers_leader = || leader.network.clients() > 0 && client.router().preferred.load(Ordering::Relaxed) == 1;
+    let prefers_leader = || leader.network.clients() > 0 && client.preferred_index() == 1;
     let (begun, mut times) = (Instant::now(), 0);
     // What was under way elsewhere is answered meanwhile.
     while times < 10 {

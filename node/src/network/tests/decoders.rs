@@ -1,8 +1,9 @@
 //! Whatever bytes come: no panic, no more memory than has arrived, and nothing is read that would not be written so.
 
 use proptest::prelude::*;
+use quipu_client::protocol::metrics::{BUCKETS, Capped, MAX_STAGES, StageRead, ThreadUsage, TimesRead, Usage};
 use quipu_client::protocol::{Answer, Call, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, Measures, Request, Response};
-use quipu_client::transport::frame::{FrameReader, framed};
+use quipu_client::transport::frame::{FrameError, FrameReader, framed};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::signature::Signature;
@@ -11,10 +12,7 @@ use quipu_ledger::codec;
 use quipu_ledger::vote::{EngineId, SignatureEntry};
 
 use super::{clock, read_height};
-use crate::network::{FrameError, decode_frame, encode_frame};
-use crate::protocol::peer::{MAX_PEER_FRAME_BYTES, PeerFrame, Preamble};
-use crate::telemetry::latency::{BUCKETS, Capped, MAX_STAGES, StageRead, TimesRead};
-use crate::telemetry::process::{ThreadUsage, Usage};
+use crate::protocol::peer::{MAX_PEER_FRAME_BYTES, PeerFrame, Preamble, decode_frame, encode_frame};
 
 /// What a reader makes of a stream.
 fn read(bytes: &[u8], cap: usize) -> Result<Vec<Vec<u8>>, FrameError> {

@@ -9,8 +9,8 @@ use quipu_consensus::output::Class;
 use quipu_crypto::id::Slot;
 
 use super::{Echo, Node, clock, pair, read_height};
-use crate::network::{Directory, PeerEvent, encode_frame};
-use crate::protocol::peer::{PeerFrame, TransactionBytes};
+use crate::network::{Directory, PeerEvent};
+use crate::protocol::peer::{PeerFrame, TransactionBytes, encode_frame};
 
 /// Bytes that begin with a number.
 fn numbered(number: u64, length: usize) -> TransactionBytes {

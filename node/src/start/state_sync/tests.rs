@@ -13,8 +13,8 @@ use quipu_ledger::result::{Outcome, Reason};
 
 use super::*;
 use crate::network::tests::key;
-use crate::sync::tests::chain::{Chain, LAST, small};
-use crate::sync::tests::{Manner, World, arrived, honest, left_out, status};
+use crate::sync::peer_set::tests::chain::{Chain, LAST, small};
+use crate::sync::peer_set::tests::{Manner, World, arrived, honest, left_out, status};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MIB: u64 = 1 << 20;

@@ -5,11 +5,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quipu_client::client::Client;
+use quipu_client::Client;
 use quipu_client::protocol::{Answer, Call};
 use quipu_crypto::id::Height;
 use quipu_ledger::store::Store;
-use quipu_ledger::store::db::schema::{Family, height_key};
+use quipu_ledger::store::schema::{Family, height_key};
 use rocksdb::DB;
 
 use super::{runtime, write};

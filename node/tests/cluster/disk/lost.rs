@@ -10,7 +10,7 @@ use quipu_client::protocol::Answer;
 use quipu_consensus::message::{Hello, Message};
 use quipu_crypto::id::{BlockId, Incarnation, Term};
 use quipu_ledger::rules::{ChainTip, NoAncestors};
-use quipu_ledger::store::db::schema::Family;
+use quipu_ledger::store::schema::Family;
 use quipu_node::config;
 use quipu_node::config::node_dir;
 use quipu_node::config::node_dir::Wish;

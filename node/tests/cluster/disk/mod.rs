@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use processes::{Processes, put};
-use quipu_client::client::Client;
+use quipu_client::Client;
 use quipu_client::protocol::{Answer, Receipt};
 
 fn runtime() -> tokio::runtime::Runtime {

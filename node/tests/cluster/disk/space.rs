@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use quipu_client::client::Client;
+use quipu_client::Client;
 use quipu_client::protocol::{Answer, NodeStatus, Unavailable};
 use quipu_node::config::ConfigFile;
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quipu_client::client::{Client, ClientSettings};
 use quipu_client::protocol::{Answer, Call, Consistency};
+use quipu_client::{Client, ClientSettings};
 use quipu_consensus::input::Entropy;
 use quipu_consensus::simulator::random::Random;
 use quipu_crypto::id::{NetworkId, Slot, TimeMs, TransactionId};

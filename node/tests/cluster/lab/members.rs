@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quipu_client::client::Client;
+use quipu_client::Client;
 use quipu_client::protocol::{Answer, Call};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;

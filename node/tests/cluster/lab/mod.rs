@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loopback::Loopback;
-use quipu_client::client::{Client, ClientSettings};
 use quipu_client::protocol::{Answer, Call, NodeStatus};
+use quipu_client::{Client, ClientSettings};
 use rustix::process::Signal;
 use spaces::Spaces;
 use switch::{Ground, Switch};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use quipu_client::client::Client;
+use quipu_client::Client;
 use quipu_consensus::input::Entropy;
 use quipu_consensus::simulator::random::Random;
 use quipu_node::limits::ENGINE_SETTINGS;

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quipu_ledger::store::db::schema::{FORMAT_VERSION, Family};
+use quipu_ledger::store::schema::{FORMAT_VERSION, Family};
 
 use crate::processes::{Processes, program};
 

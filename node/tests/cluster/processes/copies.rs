@@ -2,7 +2,7 @@
 
 use quipu_crypto::hash::Hash;
 use quipu_ledger::store::Store;
-use quipu_ledger::store::db::schema::{Family, decode_results_record};
+use quipu_ledger::store::schema::{Family, decode_results_record};
 use quipu_ledger::{codec, verify};
 
 use super::Processes;

@@ -11,8 +11,8 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use quipu_client::client::{Client, ClientSettings, Endpoint};
 use quipu_client::protocol::{Answer, Call, NodeStatus};
+use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::{NetworkId, Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::{Genesis, NodeFile, ceremony, development};

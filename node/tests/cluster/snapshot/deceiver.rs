@@ -5,8 +5,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use quipu_client::client::{Client, ClientSettings, Endpoint};
 use quipu_client::protocol::{Answer, Call, CloseCode, Supply, Unavailable};
+use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::Height;
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::key_file;

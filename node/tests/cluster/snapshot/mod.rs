@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use deceiver::{Deceiver, Lie};
 use processes::{Processes, body, copies};
-use quipu_client::client::{Client, ClientSettings, Endpoint};
 use quipu_client::protocol::{Answer, Call, NodeStatus, Unavailable};
+use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::{Height, Slot, TimeMs};
 use quipu_genesis::NodeFile;
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
 use quipu_ledger::membership::{Node, NodeRole};
-use quipu_ledger::snapshot::SignedManifest;
+use quipu_ledger::sync::SignedManifest;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::verify::{self, ImageVerdict};
 use quipu_node::clock;

@@ -103,7 +103,7 @@ impl Host {
             FromPeer::Down(session) => return Ok(Some(Event::PeerDown { peer: from, session })),
             FromPeer::Frame(session, frame) => (session, Rc::unwrap_or_clone(frame)),
         };
-        match inspect_peers::pass(&mut self.inspector, disk, from, session, frame) {
+        match peer_inbound::pass(&mut self.inspector, disk, from, session, frame) {
             Passed::On(event) => Ok(Some(event)),
             Passed::ToAdmission(transactions) => {
                 let bytes = transactions.into_iter().map(TransactionBytes::into_vec);

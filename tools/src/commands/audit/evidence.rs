@@ -10,7 +10,7 @@ use quipu_crypto::id::BlockId;
 use quipu_ledger::block::{Block, Executed};
 use quipu_ledger::evidence::{Evidence as Proof, Guilty, Overruled, Ruling, Said, Side};
 use quipu_ledger::limits::{MAX_EVIDENCE_BYTES, MAX_IMAGE_MANIFEST_BYTES};
-use quipu_ledger::snapshot::SignedManifest;
+use quipu_ledger::sync::SignedManifest;
 use quipu_ledger::verify::{self, ImageVerdict};
 use serde_json::{Value, json};
 

@@ -11,16 +11,17 @@ use std::{fs, io};
 
 use clap::{Args, ValueEnum};
 use quipu_crypto::id::BlockId;
-use quipu_ledger::export::{Chain, ChainError, Writer};
+use quipu_ledger::export::Writer;
 use quipu_ledger::store::{OpenError, StoreError};
+use quipu_ledger::transfer::{Chain, ChainError};
 use quipu_ledger::verify::VerifyError;
 use serde_json::json;
 use sink::Target;
 
-use crate::commands::data::block::Executed;
 use crate::error::{Exit, Failure};
 use crate::output::progress::Progress;
 use crate::output::{self, Output};
+use crate::rpc::block::Executed;
 
 /// Export the whole chain of a stopped node, a copy or a backup to one file.
 #[derive(Args, Debug)]

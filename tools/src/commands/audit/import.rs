@@ -7,7 +7,6 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quipu_ledger::backup::MANIFEST_FILE;
-use quipu_ledger::export;
 use quipu_node::config::staging::Staging;
 use serde_json::json;
 
@@ -47,7 +46,7 @@ impl Import {
         }
         let report = self.against.verify(output, |genesis, progress| {
             let export = open_export(&self.file)?;
-            export::import(export, genesis, staging.path(), self.against.options(), progress)
+            quipu_ledger::transfer::import(export, genesis, staging.path(), self.against.options(), progress)
         });
         let report = report.map_err(|failure| match failure.code.as_ref() {
             // What is replayed becomes the copy, so it lies there.

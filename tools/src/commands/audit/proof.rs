@@ -15,11 +15,11 @@ use quipu_ledger::limits::MAX_PROOF_BYTES;
 use quipu_ledger::proof::{ProvenState, Question, StateProof};
 use serde_json::{Value, json};
 
-use crate::cli::Global;
-use crate::commands::data::get::{Reading, entry_json};
+use crate::args::{Global, Reading};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::output::format::{bytes_json, read_block_name, read_duration, with};
+use crate::output::json::entry_json;
 use crate::rpc::certification;
 use crate::rpc::certification::{Demanded, Verdict, refused};
 use crate::session::offline::Offline;

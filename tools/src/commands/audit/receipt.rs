@@ -13,7 +13,7 @@ use quipu_ledger::result::{Outcome, Reason};
 use quipu_node::api::http::operations_json;
 use serde_json::{Value, json};
 
-use crate::cli::Global;
+use crate::args::Global;
 use crate::error::Failure;
 use crate::output::format::{bytes_json, with};
 use crate::output::{Output, describe};

@@ -14,14 +14,14 @@ use clap::{Args, ValueEnum};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
-use quipu_ledger::export::{self, ExportError};
+use quipu_ledger::export::ExportError;
 use quipu_ledger::verify::{self, Finding, Level, Report, Step, VerifyError, VerifyOptions};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
 use self::compare::Compared;
 use self::source::{Asker, Place};
-use crate::cli::{Global, Identity};
+use crate::args::{Global, Identity};
 use crate::error::{ENVIRONMENT_HINT, Exit, Failure};
 use crate::output::Output;
 use crate::output::format::{read_block_name, with};
@@ -105,7 +105,12 @@ impl Verify {
         let compared = compared.transpose()?;
         let report = self.check.verify(output, |genesis, options, progress| match &place {
             Place::Copy(dir) => Ok(verify::run(dir, genesis, options, progress)?),
-            Place::Export(file) => Ok(export::verify(open_export(file)?, genesis, options, progress)?),
+            Place::Export(file) => Ok(quipu_ledger::transfer::verify(
+                open_export(file)?,
+                genesis,
+                options,
+                progress,
+            )?),
             Place::Node(_) => place.read(genesis, &asker, options.level, |blocks| {
                 Ok(verify::run_source(blocks, genesis, options, progress)?)
             }),

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::client::{Client, ReadOptions};
 use quipu_client::protocol::Entry;
+use quipu_client::{Client, ReadOptions};
 use quipu_ledger::operation::{Condition, Operation, Version};
 use quipu_ledger::transaction::SignedTransaction;
 use rand::SeedableRng;

@@ -10,7 +10,7 @@ use std::task::Poll;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quipu_client::client::Client;
+use quipu_client::Client;
 use quipu_client::protocol::{Answer, Call, Consistency, Entry, Receipt, Rejection};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;

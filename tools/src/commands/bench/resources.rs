@@ -5,11 +5,10 @@
 
 use std::time::Duration;
 
-use quipu_client::client::Client;
+use quipu_client::Client;
+use quipu_client::protocol::metrics::{StageRead, ThreadUsage, TimesRead, Usage};
 use quipu_client::protocol::{Answer, Call, Measures};
 use quipu_crypto::id::Slot;
-use quipu_node::telemetry::latency::{StageRead, TimesRead};
-use quipu_node::telemetry::process::{ThreadUsage, Usage};
 use serde_json::{Value, json};
 
 use super::float;

@@ -1,22 +1,17 @@
 //! Keeps `block show`: one block of the chain, and how blocks look in output.
 
 use clap::{Args, Subcommand};
-use quipu_client::protocol::{Answer, Call, Receipt};
+use quipu_client::protocol::Call;
 use quipu_crypto::id::Height;
-use quipu_ledger::block::{self, Kind};
-use quipu_ledger::operation::Version;
-use quipu_ledger::result::Outcome;
-use serde_json::{Value, json};
 
-use crate::cli::{Global, Identity};
+use crate::args::{Global, Identity};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
-use crate::output::format::{time_text, with};
-pub(crate) use crate::rpc::origin::Origin;
-pub(crate) use crate::rpc::origin::fetch::Origins;
-use crate::rpc::origin::short_list;
+use crate::output::format::with;
+use crate::rpc::block::read;
+use crate::rpc::origin::fetch::Origins;
 use crate::rpc::recoveries;
-use crate::session::{READ_TIMEOUT, Session, unexpected};
+use crate::session::{READ_TIMEOUT, Session};
 
 /// Inspect blocks.
 #[derive(Debug, Subcommand)]
@@ -41,12 +36,6 @@ impl Block {
     }
 }
 
-/// An executed block with the results of its transactions.
-pub(crate) struct Executed {
-    pub(crate) block: block::Block,
-    pub(crate) outcomes: Vec<Outcome>,
-}
-
 impl Show {
     fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         let session = Session::open(global, &self.identity)?;
@@ -68,141 +57,5 @@ impl Show {
             [("recoveries", recoveries::to_json(&recoveries))],
         );
         output.data(&json, executed.text(&origins) + &recoveries::lines(&recoveries))
-    }
-}
-
-/// The block in an answer, and the last executed height.
-pub(crate) fn read(answer: Answer) -> Result<(Option<Executed>, Height), Failure> {
-    let Answer::Block {
-        block,
-        outcomes,
-        height,
-    } = answer
-    else {
-        return Err(unexpected(&answer));
-    };
-    let Some(bytes) = block else { return Ok((None, height)) };
-    let block = block::Block::decode(&bytes)
-        .map_err(|error| Failure::general("protocol", format!("the node sent something that is no block: {error}")))?;
-    Ok((Some(Executed { block, outcomes }), height))
-}
-
-impl Executed {
-    /// As `block show` and `watch` write it. `origins` are those of its transactions.
-    pub(crate) fn detailed_json(&self, origins: &[Origin]) -> Value {
-        let details = self.receipts(origins);
-        let details = details.map(|(receipt, origin)| Origin::transaction_json(Some(origin), &receipt));
-        with(self.json(), [("transaction_details", details.collect())])
-    }
-
-    fn receipts<'a>(&self, origins: &'a [Origin]) -> impl Iterator<Item = (Receipt, &'a Origin)> {
-        let (height, block) = (self.block.header().height, self.block.hash());
-        let transactions = (0..).zip(origins).zip(&self.outcomes);
-        transactions.map(move |((position, origin), outcome)| {
-            let receipt = Receipt {
-                id: origin.transaction.id(),
-                version: Version { height, position },
-                outcome: *outcome,
-                block,
-            };
-            (receipt, origin)
-        })
-    }
-
-    /// The header's fields and the ids of the transactions.
-    pub(crate) fn json(&self) -> Value {
-        let header = self.block.header();
-        let ids: Vec<String> = self.block.transactions().iter().map(|tx| tx.id().to_string()).collect();
-        let failed = self
-            .outcomes
-            .iter()
-            .filter(|outcome| **outcome != Outcome::Applied)
-            .count();
-        json!({
-            "height": header.height.to_string(),
-            "hash": self.block.hash().to_string(),
-            "previous": header.previous.to_string(),
-            "term": header.term.to_string(),
-            "time": time_text(header.time),
-            "kind": kind_text(header.kind),
-            "proposer": header.proposer.to_string(),
-            "transactions": ids,
-            "failed": failed.to_string(),
-            "executed": header.executed.height.to_string(),
-            "state_digest": header.executed.state_digest.to_string(),
-            "certificate": self.block.body().certificate.as_ref().map(|certificate| certificate.height.to_string()),
-        })
-    }
-
-    fn text(&self, origins: &[Origin]) -> String {
-        let header = self.block.header();
-        let text = format!(
-            "height       {}\nhash         {}\nprevious     {}\nterm         {}\ntime         {}\nkind         {}\n\
-             proposer     {}\nexecuted     {}\ntransactions {}",
-            header.height,
-            self.block.hash(),
-            header.previous,
-            header.term,
-            time_text(header.time),
-            kind_text(header.kind),
-            header.proposer,
-            header.executed.height,
-            self.block.transactions().len(),
-        );
-        text + &self.transaction_lines(origins)
-    }
-
-    /// An indented line for each transaction. Each starts with a line break.
-    pub(crate) fn transaction_lines(&self, origins: &[Origin]) -> String {
-        let line = |(receipt, origin): (Receipt, &Origin)| {
-            let (position, outcome) = (receipt.version.position, outcome_text(receipt.outcome));
-            let (sender, summary) = (origin.sender_text(), origin.summary(receipt.outcome));
-            format!("\n  {position}\t{}\t{outcome}\t{sender}\t{summary}", receipt.id)
-        };
-        self.receipts(origins).map(line).collect()
-    }
-
-    /// One line, for `watch`. If the block has transactions, a fifth column describes the first few.
-    pub(crate) fn line(&self, origins: &[Origin]) -> String {
-        let header = self.block.header();
-        let count = self.block.transactions().len();
-        let failed = self
-            .outcomes
-            .iter()
-            .filter(|outcome| **outcome != Outcome::Applied)
-            .count();
-        let what = match header.kind {
-            Kind::Transactions if failed > 0 => format!("{count} transactions, {failed} failed"),
-            Kind::Transactions => format!("{count} transactions"),
-            Kind::Opening => format!("node {} leads term {}", header.proposer, header.term),
-            Kind::Membership => "membership".to_owned(),
-        };
-        let (time, hash) = (time_text(header.time), self.block.hash());
-        let line = format!("{}\t{time}\t{hash}\t{what}", header.height);
-        let transactions: Vec<_> = self.receipts(origins).collect();
-        if transactions.is_empty() {
-            return line;
-        }
-        let summaries = short_list(&transactions, "; ", |(receipt, origin)| {
-            format!("{}: {}", origin.sender_text(), origin.summary(receipt.outcome))
-        });
-        format!("{line}\t{summaries}")
-    }
-}
-
-/// The stable word for a kind of block.
-pub(crate) const fn kind_text(kind: Kind) -> &'static str {
-    match kind {
-        Kind::Opening => "opening",
-        Kind::Transactions => "transactions",
-        Kind::Membership => "membership",
-    }
-}
-
-/// The stable word for what came of a transaction: `applied`, or the code of the reason.
-pub(crate) const fn outcome_text(outcome: Outcome) -> &'static str {
-    match outcome {
-        Outcome::Applied => "applied",
-        Outcome::Failed(reason) => reason.code(),
     }
 }

@@ -2,57 +2,20 @@
 
 mod namespace;
 
-use clap::{Args, ValueEnum};
-use quipu_client::protocol;
+use clap::Args;
 use quipu_client::protocol::{Answer, Call, Entry};
 use quipu_crypto::id::Height;
 use quipu_ledger::display;
-use quipu_ledger::operation::Namespace;
 use quipu_ledger::proof::Question;
 use quipu_ledger::state::StateKey;
-use serde_json::{Value, json};
 
-use crate::cli::{Global, Identity};
+use crate::args::{Global, Reading};
 use crate::commands::audit::proof::{Proven, Proving};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
-use crate::output::format::{bytes_json, read_bytes, read_namespace, version_json, with};
+use crate::output::format::{read_bytes, with};
+use crate::output::json::entry_json;
 use crate::session::{READ_TIMEOUT, Session, unexpected};
-
-/// Consistency level of a read.
-#[derive(Clone, Copy, Debug, Default, ValueEnum)]
-pub(crate) enum Consistency {
-    /// Sees every previously acknowledged write; confirmed by the leader.
-    #[default]
-    Linearizable,
-    /// Reads the responding node's local state; may be stale, but needs no leader.
-    Local,
-}
-
-impl From<Consistency> for protocol::Consistency {
-    fn from(consistency: Consistency) -> Self {
-        match consistency {
-            Consistency::Linearizable => Self::Linearizable,
-            Consistency::Local => Self::Local,
-        }
-    }
-}
-
-/// Options shared by `get`, `scan` and `history`.
-#[derive(Args, Clone, Debug)]
-pub(crate) struct Reading {
-    /// The namespace to read from.
-    #[arg(long, default_value = "default", value_parser = read_namespace)]
-    pub(crate) namespace: Namespace,
-    /// The key or prefix is given in hex.
-    #[arg(long)]
-    pub(crate) hex: bool,
-    /// Consistency level of the read.
-    #[arg(long, value_enum, default_value_t)]
-    pub(crate) consistency: Consistency,
-    #[command(flatten)]
-    pub(crate) identity: Identity,
-}
 
 /// Read the value of a key.
 #[derive(Args, Debug)]
@@ -139,14 +102,4 @@ impl Get {
 fn not_yet(failure: &Failure) -> Failure {
     let message = failure.message.replace("the call is not valid: ", "");
     Failure::new(Exit::NotFound, "not_found", message).hint("`quipu block show` tells the last executed height")
-}
-
-/// An entry of the state as JSON.
-pub(crate) fn entry_json(namespace: &str, entry: &Entry) -> Value {
-    json!({
-        "namespace": namespace,
-        "key": bytes_json(&entry.key),
-        "value": bytes_json(&entry.value),
-        "version": version_json(entry.version),
-    })
 }

@@ -7,13 +7,13 @@ use quipu_ledger::display::in_line;
 use quipu_ledger::operation::Version;
 use serde_json::{Value, json};
 
-use crate::cli::Global;
-use crate::commands::data::block::{Origin, Origins};
-use crate::commands::data::get::Reading;
+use crate::args::{Global, Reading};
 use crate::commands::data::scan::read_options;
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::output::format::{bytes_json, read_bytes, read_version, version_json, with};
+use crate::rpc::origin::Origin;
+use crate::rpc::origin::fetch::Origins;
 use crate::session::{READ_TIMEOUT, Session};
 
 /// Read all versions of a key, oldest first.

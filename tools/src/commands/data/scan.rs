@@ -1,8 +1,8 @@
 //! `scan`: lists a range of keys at one height, in either direction, optionally with a proof.
 
 use clap::Args;
-use quipu_client::client::{ClientError, ReadError, ReadOptions};
 use quipu_client::protocol::Entry;
+use quipu_client::{ClientError, ReadError, ReadOptions};
 use quipu_crypto::id::Height;
 use quipu_ledger::display::in_line;
 use quipu_ledger::proof::Question;
@@ -10,13 +10,13 @@ use quipu_ledger::range::KeyRange;
 use serde_bytes::ByteBuf;
 use serde_json::json;
 
-use crate::cli::Global;
+use crate::args::{Global, Reading};
 use crate::commands::audit::proof::{Proven, Proving, not_yet};
-use crate::commands::data::get::{Reading, entry_json};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::output::describe::quoted;
 use crate::output::format::{bytes_json, read_bytes, with};
+use crate::output::json::entry_json;
 use crate::session::{READ_TIMEOUT, Session};
 
 /// List the keys that start with a prefix, in order, from the state at one height.

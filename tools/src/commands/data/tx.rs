@@ -5,7 +5,7 @@
 
 mod apply;
 mod delete;
-mod import;
+pub(crate) mod import;
 mod key_order;
 mod pipeline;
 mod put;
@@ -22,7 +22,7 @@ use quipu_ledger::operation::Operation;
 use quipu_ledger::result::{Outcome, Reason};
 use serde_json::{Value, json};
 
-use crate::cli::Global;
+use crate::args::Global;
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 

@@ -8,11 +8,11 @@ use clap::Args;
 use quipu_client::protocol::Call;
 use quipu_crypto::id::Height;
 
-use crate::cli::{Global, Identity};
-use crate::commands::data::block;
-use crate::commands::data::block::{Executed, Origins};
+use crate::args::{Global, Identity};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
+use crate::rpc::block::Executed;
+use crate::rpc::origin::fetch::Origins;
 use crate::session::Session;
 
 /// How long to go on without an answer from anyone, unless the user says otherwise.
@@ -84,7 +84,7 @@ async fn ask(
     let begun = Instant::now();
     loop {
         match session.call(Call::Block { height }, CALL.min(patience)).await {
-            Ok(answer) => return block::read(answer),
+            Ok(answer) => return crate::rpc::block::read(answer),
             Err(failure) if failure.exit == Exit::Unavailable && begun.elapsed() < patience => {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
@@ -98,7 +98,9 @@ async fn wait_for(session: &Session, next: Height) {
     let after = next.previous().unwrap_or_default();
     let waited = session.call(Call::Await { after }, CALL).await;
     // A node that is behind answers at once again and again; one that cannot answer is asked again by the caller.
-    let behind = waited.and_then(block::read).map_or(true, |(_, last)| last < next);
+    let behind = waited
+        .and_then(crate::rpc::block::read)
+        .map_or(true, |(_, last)| last < next);
     if behind {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -9,7 +9,7 @@ use quipu_crypto::id::Slot;
 use quipu_genesis::Genesis;
 
 use super::process::{Child, Process};
-use crate::cli::{Global, Identity};
+use crate::args::{Global, Identity};
 use crate::error::Failure;
 use crate::session::{self, CLIENT_KEY_FILE, GENESIS_FILE, Session};
 

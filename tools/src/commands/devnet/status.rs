@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use comfy_table::Table;
-use quipu_client::client::Client;
+use quipu_client::Client;
 use quipu_client::protocol::{Accused, Answer, Arriving, Call, ClockStatus, DiskStatus, NodeStatus};
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::membership::Node;
@@ -14,11 +14,11 @@ use quipu_node::config::ConfigFile;
 use serde_json::{Value, json};
 
 use super::paths::{Member, Place};
-use crate::cli::{Global, Identity};
-use crate::commands::governance::genesis::table;
-use crate::commands::governance::reconfigure::InForce;
+use crate::args::{Global, Identity};
 use crate::error::Failure;
 use crate::output::Output;
+use crate::output::table::table;
+use crate::rpc::membership::InForce;
 use crate::rpc::recoveries;
 use crate::session::{CLIENT_KEY_FILE, Session};
 
@@ -124,7 +124,7 @@ impl State {
             let asked = self.ask_within(&client, session.timeout).await;
             // Shown beside what is certified; without anybody to ask, nothing is.
             if let Ok(answer) = client.call(Call::Block { height: None }, wait).await
-                && let Ok((Some(last), _)) = crate::commands::data::block::read(answer)
+                && let Ok((Some(last), _)) = crate::rpc::block::read(answer)
             {
                 let found = recoveries::up_to(&client, last.block.header().membership, wait).await;
                 self.recoveries = found.unwrap_or_default();

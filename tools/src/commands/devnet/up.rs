@@ -13,7 +13,7 @@ use super::paths::{Place, lock};
 use super::process::{self, Child};
 use super::status::State;
 use super::{Dir, START_WAIT, create, down};
-use crate::cli::Global;
+use crate::args::Global;
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::output::progress::Progress;

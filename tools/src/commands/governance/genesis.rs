@@ -12,7 +12,6 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use quipu_genesis::{Finding, GenesisDocument, ceremony};
 use serde_json::{Value, json};
-pub(crate) use show::{membership_json, node_json, table};
 
 use crate::error::{Exit, Failure};
 use crate::output::Output;

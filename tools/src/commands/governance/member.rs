@@ -12,12 +12,13 @@ use quipu_genesis::text::check_name;
 use quipu_ledger::membership::{Member as Listed, Membership};
 use serde_json::{Value, json};
 
-use crate::cli::{Global, Identity};
-use crate::commands::governance::genesis::table;
-use crate::commands::governance::reconfigure::{Approvers, Asking, InForce, printable};
+use crate::args::{Global, Identity};
+use crate::commands::governance::reconfigure::{Approvers, Asking, printable};
 use crate::error::Failure;
 use crate::output::Output;
+use crate::output::table::table;
 use crate::records::ReadOptions;
+use crate::rpc::membership::InForce;
 use crate::session::passphrase;
 
 /// Manage members, the accounts that may send transactions: list, add, set roles, revoke, rotate keys.

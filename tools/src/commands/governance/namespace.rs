@@ -1,20 +1,22 @@
 //! `quipu namespace`: list, add and remove namespaces, and set who may write to them.
 
 use clap::{Args, Subcommand};
-use quipu_client::client::ReadOptions;
+use quipu_client::ReadOptions;
 use quipu_genesis::limits::MAX_GRANTS;
 use quipu_genesis::text::read_grant;
 use quipu_ledger::membership::{Grant, Membership, NamespaceRights};
 use quipu_ledger::operation::Namespace as Name;
 use serde_json::json;
 
-use crate::cli::{Global, Identity};
-use crate::commands::governance::genesis::{membership_json, table};
-use crate::commands::governance::reconfigure::{Asking, InForce, printable, writers_text};
+use crate::args::{Global, Identity};
+use crate::commands::governance::reconfigure::{Asking, printable, writers_text};
 use crate::commands::governance::{member, organisation};
 use crate::error::Failure;
 use crate::output::Output;
 use crate::output::format::read_namespace;
+use crate::output::json::membership_json;
+use crate::output::table::table;
+use crate::rpc::membership::InForce;
 use crate::session::READ_TIMEOUT;
 
 /// Manage namespaces and who may write to them: list, add, set writers, remove.

@@ -11,11 +11,12 @@ use quipu_genesis::NodeFile;
 use quipu_ledger::membership::{Membership, Node as Listed, NodeRole};
 use serde_json::{Value, json};
 
-use crate::cli::{Global, Identity};
-use crate::commands::governance::genesis::table;
-use crate::commands::governance::reconfigure::{Approvers, Approving, Asking, InForce, role};
+use crate::args::{Global, Identity};
+use crate::commands::governance::reconfigure::{Approvers, Approving, Asking, role};
 use crate::error::Failure;
 use crate::output::Output;
+use crate::output::table::table;
+use crate::rpc::membership::InForce;
 use crate::session::{READ_TIMEOUT, Session, unexpected};
 
 /// Manage nodes: list, add, promote, remove, rotate keys, transfer leadership.

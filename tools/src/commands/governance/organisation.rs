@@ -8,12 +8,13 @@ use quipu_genesis::OrganisationFile;
 use quipu_ledger::membership::{self, Grant, Membership, NodeRole};
 use serde_json::{Value, json};
 
-use crate::cli::{Global, Identity};
-use crate::commands::governance::genesis::table;
+use crate::args::{Global, Identity};
 use crate::commands::governance::node;
-use crate::commands::governance::reconfigure::{Asking, InForce, printable, require_unused_key};
+use crate::commands::governance::reconfigure::{Asking, printable, require_unused_key};
 use crate::error::Failure;
 use crate::output::Output;
+use crate::output::table::table;
+use crate::rpc::membership::InForce;
 use crate::session::passphrase;
 
 /// Manage organisations: list, add, remove, replace an administrator's key.

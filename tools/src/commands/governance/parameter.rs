@@ -6,12 +6,14 @@ use quipu_ledger::limits::MAX_LIFETIME_RANGE_MS;
 use quipu_ledger::membership::Parameters;
 use serde_json::json;
 
-use crate::cli::{Global, Identity};
-use crate::commands::governance::genesis::{membership_json, table};
-use crate::commands::governance::reconfigure::{Asking, InForce, printable};
+use crate::args::{Global, Identity};
+use crate::commands::governance::reconfigure::{Asking, printable};
 use crate::error::Failure;
 use crate::output::Output;
 use crate::output::format::read_duration;
+use crate::output::json::membership_json;
+use crate::output::table::table;
+use crate::rpc::membership::InForce;
 
 /// Show and set the network's parameters, such as the number of approvals that a change needs.
 #[derive(Debug, Subcommand)]

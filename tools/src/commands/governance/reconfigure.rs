@@ -7,7 +7,7 @@
 mod diff;
 #[cfg(test)]
 pub(crate) mod fixture;
-mod summary;
+pub(crate) mod summary;
 mod validation;
 mod warnings;
 
@@ -16,16 +16,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use quipu_client::Client;
 use quipu_client::change_request::{Asked, RequestFile};
-use quipu_client::client::Client;
 use quipu_client::protocol::{Answer, Call, ChangeRefusal};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::random;
-use quipu_ledger::block::{Block, Items};
 use quipu_ledger::codec;
-use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, SignedRequest};
+use quipu_ledger::membership::{ChangeRequest, Membership, SignedRequest};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -33,11 +32,12 @@ pub(crate) use self::diff::{difference, printable, role, writers_text};
 pub(crate) use self::summary::{Summary, Told, approved, words};
 pub(crate) use self::validation::{key_holder, require_unused_key};
 use self::validation::{normalise, validate};
-use crate::cli::{Global, Identity};
+use crate::args::{Global, Identity};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::output::format::read_duration;
 use crate::rpc::chain_time;
+use crate::rpc::membership::InForce;
 use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, passphrase, unexpected};
 
 /// How often it is looked whether a change holds.
@@ -82,67 +82,6 @@ impl Approving {
                 .hint("give the key file of an organisation's administrator with --administrator"));
         }
         Ok(keys)
-    }
-}
-
-/// The membership in force, as a node has executed it.
-#[derive(Clone, Debug)]
-pub(crate) struct InForce {
-    /// The block that carries it.
-    pub(crate) block: Block,
-    pub(crate) membership: Membership,
-}
-
-impl InForce {
-    /// What `block` carries.
-    pub(crate) fn of(block: Block) -> Result<Self, Failure> {
-        let Some(membership) = block.membership().cloned() else {
-            return Err(Failure::general(
-                "protocol",
-                "the node sent a block without a membership for one with it",
-            ));
-        };
-        Ok(Self { block, membership })
-    }
-
-    /// Asks any node.
-    pub(crate) async fn read(client: &Client, wait: Duration) -> Result<Self, Failure> {
-        let answer = match client.call(Call::Membership, wait).await? {
-            Answer::Unavailable(unavailable) => return Err(unavailable.into()),
-            answer => answer,
-        };
-        let (found, _) = crate::commands::data::block::read(answer)?;
-        let found = found.ok_or_else(|| Failure::general("protocol", "the node has no membership"))?;
-        Self::of(found.block)
-    }
-
-    /// Connects to the network that the command line names, and reads its membership.
-    pub(crate) fn fetch(global: &Global, identity: &Identity) -> Result<Self, Failure> {
-        let session = Session::open(global, identity)?;
-        session.run(Self::read(&session.client, global.timeout.unwrap_or(READ_TIMEOUT)))
-    }
-
-    /// Who takes part now, and a client to them. If no node says so within `wait`: the founders, and the session's
-    /// client, which knows of rotated keys.
-    pub(crate) async fn or_founders(session: &Session, wait: Duration) -> Result<(Membership, Client), Failure> {
-        session.client.resolve_names().await;
-        let Ok(Self { membership, .. }) = Self::read(&session.client, wait).await else {
-            return Ok((session.genesis.membership().clone(), session.client.clone()));
-        };
-        let client = session.towards(&membership)?;
-        Ok((membership, client))
-    }
-
-    /// The request that the block belongs to, and whether it is carried out.
-    fn request(&self) -> Option<(Hash, bool)> {
-        let Items::Membership(record) = &self.block.body().items else {
-            return None;
-        };
-        match record.as_ref() {
-            MembershipRecord::Genesis(_) | MembershipRecord::Recovery { .. } => None,
-            MembershipRecord::Joint { request, .. } => Some((request.request.hash(), false)),
-            MembershipRecord::Final { request, .. } => Some((*request, true)),
-        }
     }
 }
 

@@ -11,12 +11,13 @@ use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::recovery::SignedRecovery;
 use serde_json::json;
 
-use crate::cli::{Global, Identity};
+use crate::args::{Global, Identity};
 use crate::commands::governance::reconfigure;
-use crate::commands::governance::reconfigure::{Approvers, Approving, InForce, Summary, Told, printable};
+use crate::commands::governance::reconfigure::{Approvers, Approving, Summary, Told, printable};
 use crate::error::Failure;
 use crate::output::Output;
 use crate::output::format::time_text;
+use crate::rpc::membership::InForce;
 use crate::session::{SUBMIT_TIMEOUT, Session};
 
 /// Show, sign and send membership change or recovery requests, which administrators pass to each other as files.
@@ -74,7 +75,7 @@ impl Sign {
         let approvers = Approvers(self.approving.keys(global)?);
         let before = request.membership().clone();
         approvers.approve(&mut request.signed, &before)?;
-        request.replace(&self.file, &reconfigure::summary(&request))?;
+        request.replace(&self.file, &reconfigure::words(&request))?;
         tell::<T>(&self.file, output)
     }
 }

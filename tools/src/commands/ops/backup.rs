@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use quipu_ledger::verify as verification;
 
-use crate::cli::Global;
+use crate::args::Global;
 use crate::commands::audit::verify::Check;
 use crate::error::Failure;
 use crate::output::Output;

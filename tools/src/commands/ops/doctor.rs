@@ -13,7 +13,7 @@ use clap::Args;
 use quipu_node::start;
 use serde_json::{Value, json};
 
-use crate::cli::path_parser;
+use crate::args::path_parser;
 use crate::error::Failure;
 use crate::output::Output;
 

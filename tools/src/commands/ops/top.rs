@@ -14,7 +14,7 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use tokio::sync::mpsc;
 
 use self::sample::{View, Watcher};
-use crate::cli::{Global, Identity};
+use crate::args::{Global, Identity};
 use crate::error::Failure;
 use crate::output::Output;
 use crate::session::{Session, runtime};

@@ -6,14 +6,15 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use quipu_client::client::Client;
+use quipu_client::Client;
 use quipu_client::protocol::{Answer, Call, Receipt, Unavailable, VersionEntry};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::Version;
 
-use crate::commands::data::block::{Executed, Origin};
 use crate::error::{Exit, Failure};
+use crate::rpc::block::Executed;
+use crate::rpc::origin::Origin;
 use crate::session::Session;
 
 /// Most blocks that are requested at a time.
@@ -141,7 +142,7 @@ async fn fetch(client: Client, height: Height, wait: Duration) -> Result<Fetched
         let (executed, last) = match client.call(call, wait).await? {
             Answer::Unavailable(Unavailable::NotKnownHere { from }) => return Ok(Fetched::Missing(from)),
             Answer::Unavailable(unavailable) => return Err(unavailable.into()),
-            answer => crate::commands::data::block::read(answer)?,
+            answer => crate::rpc::block::read(answer)?,
         };
         match executed {
             Some(executed) => return Ok(Fetched::Block(executed.block)),

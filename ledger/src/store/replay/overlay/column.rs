@@ -8,7 +8,7 @@ use std::ops::Bound;
 
 use super::Value;
 use super::key::Key;
-use crate::store::db::schema::Family;
+use crate::store::schema::Family;
 
 /// Records, and keys whose record was taken away.
 #[derive(Debug)]

@@ -16,9 +16,9 @@ use crate::limits::MAX_KEY_BYTES;
 use crate::operation::{Namespace, Version};
 use crate::range::{Interval, KeyRange};
 use crate::state::{Entry, StateKey, namespace_prefix};
-use crate::store::db::schema::{Family, HistoryRecord};
-use crate::store::db::{failed, schema};
-use crate::store::{Gap, Store, StoreError, decoded};
+use crate::store::db::failed;
+use crate::store::schema::{Family, HistoryRecord};
+use crate::store::{Gap, Store, StoreError, decoded, schema};
 
 /// A page ends after this many candidate keys, even if none of them had a value at the height.
 const MAX_CANDIDATES: usize = 10_000;

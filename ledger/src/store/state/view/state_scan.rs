@@ -6,9 +6,9 @@ use super::{Page, ReadView};
 use crate::operation::Namespace;
 use crate::range::KeyRange;
 use crate::state::{Entry, namespace_prefix};
-use crate::store::db::schema::Family;
-use crate::store::db::{failed, schema};
-use crate::store::{StoreError, decoded};
+use crate::store::db::failed;
+use crate::store::schema::Family;
+use crate::store::{StoreError, decoded, schema};
 
 impl ReadView<'_> {
     /// Like [`Self::scan_range`], for all keys with `prefix` in ascending order.

@@ -2,12 +2,12 @@
 //! this table, and a test holds the two against each other.
 
 use quipu_client::protocol::NodeStatus;
+use quipu_client::protocol::metrics::StageRead;
 use quipu_ledger::store::Load;
 
 use super::sample::{Node, Reading};
 use super::{Kind, Metric, Sample, Value, seconds};
 use crate::network::SessionLoad;
-use crate::telemetry::latency::StageRead;
 
 /// Every metric of a node, by what it is about.
 pub const CATALOGUE: &[Metric] = &[

@@ -5,14 +5,13 @@ use std::fs;
 use std::time::Duration;
 
 use quipu_client::protocol::NodeStatus;
+use quipu_client::protocol::metrics::{StageRead, Usage};
 use quipu_crypto::id::Slot;
 use quipu_ledger::store::Load;
 
 use crate::api::admin::health::{Failing, Health};
 use crate::network::SessionLoad;
 use crate::queue::fair::Room;
-use crate::telemetry::latency::StageRead;
-use crate::telemetry::process::Usage;
 
 /// A node at one moment; of one that starts, only what any process has.
 #[derive(Debug)]

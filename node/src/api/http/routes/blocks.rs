@@ -23,7 +23,7 @@ const PAGE_BYTES: usize = 8 * 1024 * 1024;
 
 /// A page of blocks.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct BlockPage {
+pub(in crate::api::http) struct BlockPage {
     /// The newest first.
     blocks: Vec<BlockSummary>,
     /// What to give as `before` for those below; null at the end.
@@ -32,7 +32,7 @@ pub(crate) struct BlockPage {
 
 /// A block.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct BlockView {
+pub(in crate::api::http) struct BlockView {
     #[serde(flatten)]
     summary: BlockSummary,
     /// In order.
@@ -65,7 +65,11 @@ pub(crate) struct BlockView {
         (status = 404, description = "This node does not have blocks so old"),
     ),
 )]
-pub(crate) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn list(
+    State(api): State<Api>,
+    room: Room,
+    mut asked: Asked,
+) -> Result<Response, Problem> {
     let (before, limit) = (asked.parameter::<Height>("before")?, asked.limit()?);
     asked.end()?;
     let mut newest = api.executed();
@@ -116,7 +120,7 @@ pub(crate) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -
         (status = 404, description = "It is not executed here"),
     ),
 )]
-pub(crate) async fn get(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
     asked.end()?;
     let newest = api.executed();
     let height = match asked.name(2, "block")? {
@@ -145,7 +149,7 @@ pub(crate) async fn get(State(api): State<Api>, room: Room, asked: Asked) -> Res
 
 impl Api {
     /// The last block that is executed here.
-    pub(crate) fn executed(&self) -> Height {
+    pub(in crate::api::http) fn executed(&self) -> Height {
         *self.service.status.watch_executed().borrow()
     }
 

@@ -71,7 +71,7 @@ enum Kinds {
         (status = 404, description = "There is no such member, or this node does not have blocks so old"),
     ),
 )]
-pub(crate) async fn follow(
+pub(in crate::api::http) async fn follow(
     State(api): State<Api>,
     visitor: Visitor,
     Extension(grant): Extension<Grant>,

@@ -13,7 +13,7 @@ use crate::api::http::problem::{NO_ROUTE, Problem, WRONG_METHOD};
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/explorer.rs"));
 
 /// Whatever is no route of the API: a file of the explorer, or nothing.
-pub(crate) async fn serve(request: Request) -> Response {
+pub(in crate::api::http) async fn serve(request: Request) -> Response {
     let Some((name, bytes)) = file(request.uri().path()) else {
         return Problem::new(NO_ROUTE, format!("'{}' is no path of this node", request.uri().path())).into_response();
     };
@@ -27,7 +27,7 @@ pub(crate) async fn serve(request: Request) -> Response {
 }
 
 /// The name and the bytes of the explorer's file at `path`.
-pub(crate) fn file(path: &str) -> Option<(&'static str, &'static [u8])> {
+pub(in crate::api::http) fn file(path: &str) -> Option<(&'static str, &'static [u8])> {
     let name = match path.trim_start_matches('/') {
         "" => "index.html",
         name => name,

@@ -30,7 +30,7 @@ const MAX_BYTES_LISTED: usize = 2 * 1024 * 1024;
 
 /// One writing of a key.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct WritingView {
+pub(in crate::api::http) struct WritingView {
     namespace: String,
     key: Text,
     /// Null where the key was deleted.
@@ -59,7 +59,7 @@ struct Origin {
 
 /// A page of what a key has held.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct HistoryPage {
+pub(in crate::api::http) struct HistoryPage {
     /// The oldest first.
     entries: Vec<WritingView>,
     /// What to give as `after` for the next page; null at the end.
@@ -89,7 +89,11 @@ pub(crate) struct HistoryPage {
         (status = 404, description = "This node does not have blocks so old"),
     ),
 )]
-pub(crate) async fn history(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn history(
+    State(api): State<Api>,
+    room: Room,
+    mut asked: Asked,
+) -> Result<Response, Problem> {
     let (namespace, key) = (asked.namespace(2)?, asked.name(3, "key")?.to_vec());
     let cursor = Cursor::take(&mut asked, read_place)?;
     let (limit, consistency) = (asked.limit()?, asked.consistency()?);

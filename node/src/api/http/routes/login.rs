@@ -19,7 +19,7 @@ const MAX_BODY: usize = 4096;
 /// Who logs in.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Login {
+pub(in crate::api::http) struct Login {
     /// A token of the node's configuration.
     token: String,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Login {
     ),
     security(()),
 )]
-pub(crate) async fn log_in(
+pub(in crate::api::http) async fn log_in(
     State(api): State<Api>,
     mut room: Room,
     asked: Asked,
@@ -67,7 +67,11 @@ pub(crate) async fn log_in(
     responses((status = 204, description = "The cookie holds no longer")),
     security(()),
 )]
-pub(crate) async fn log_out(State(api): State<Api>, asked: Asked, headers: HeaderMap) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn log_out(
+    State(api): State<Api>,
+    asked: Asked,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     asked.end()?;
     let cookie = api.guard.log_out(&headers);
     Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())

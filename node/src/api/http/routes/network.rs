@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use axum::response::Response;
-use quipu_client::client::{Client, ClientSettings, Endpoint};
 use quipu_client::protocol::{Accused, Answer, Call, ClockStatus, DiskStatus, NodeStatus};
+use quipu_client::{Client, ClientSettings, Contact, Endpoint};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, Items};
 use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation};
@@ -24,7 +24,6 @@ use crate::api::http::json::{Digest, Number};
 use crate::api::http::params::Asked;
 use crate::api::http::problem::{INTERNAL, Problem};
 use crate::api::http::rate_limit::Room;
-use crate::config::Contact;
 
 /// How long another node may take to say where it stands.
 const ASK: Duration = Duration::from_secs(1);
@@ -33,7 +32,7 @@ const FRESH: Duration = Duration::from_secs(1);
 
 /// The network and who takes part in it.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct NetworkView {
+pub(in crate::api::http) struct NetworkView {
     /// Its id: the hash of its genesis.
     network: Digest,
     name: String,
@@ -51,7 +50,7 @@ pub(crate) struct NetworkView {
 
 /// A party to the network.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct OrganisationView {
+pub(in crate::api::http) struct OrganisationView {
     name: String,
     /// Its administrator's.
     key: Digest,
@@ -59,7 +58,7 @@ pub(crate) struct OrganisationView {
 
 /// A node as the chain names it.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct NodeView {
+pub(in crate::api::http) struct NodeView {
     slot: Number,
     name: String,
     organisation: String,
@@ -81,7 +80,7 @@ enum Vote {
 
 /// Someone who may send transactions.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct MemberView {
+pub(in crate::api::http) struct MemberView {
     name: String,
     organisation: String,
     key: Digest,
@@ -90,7 +89,7 @@ pub(crate) struct MemberView {
 
 /// A namespace.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct NamespaceView {
+pub(in crate::api::http) struct NamespaceView {
     name: String,
     /// Who may write there: `everyone`, `role NAME`, `organisation NAME` or `member NAME`.
     writers: Vec<String>,
@@ -98,13 +97,13 @@ pub(crate) struct NamespaceView {
 
 /// Where each node stands.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct NodesView {
+pub(in crate::api::http) struct NodesView {
     nodes: Vec<StatusView>,
 }
 
 /// Where a node stands. Of one that does not answer only name and slot are known.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct StatusView {
+pub(in crate::api::http) struct StatusView {
     network: Digest,
     name: String,
     slot: Number,
@@ -133,7 +132,7 @@ pub(crate) struct StatusView {
 
 /// A node's disk.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct DiskView {
+pub(in crate::api::http) struct DiskView {
     /// Bytes that are free.
     free: Number,
     /// Below so many it takes no blocks.
@@ -144,7 +143,7 @@ pub(crate) struct DiskView {
 
 /// A node's clock, beside those of the others.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct ClockView {
+pub(in crate::api::http) struct ClockView {
     /// So far ahead of their median, ms; negative where it is behind.
     #[schema(pattern = "^-?[0-9]+$")]
     ahead_ms: String,
@@ -154,7 +153,7 @@ pub(crate) struct ClockView {
 
 /// A node that has lied.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct AccusedView {
+pub(in crate::api::http) struct AccusedView {
     slot: Number,
     /// What it did, in words.
     lie: String,
@@ -168,7 +167,11 @@ pub(crate) struct AccusedView {
     tag = "network",
     responses((status = 200, description = "As committed when the request came in, or later", body = NetworkView)),
 )]
-pub(crate) async fn network(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn network(
+    State(api): State<Api>,
+    room: Room,
+    asked: Asked,
+) -> Result<Response, Problem> {
     asked.end()?;
     let Answer::Block { block: Some(block), .. } = api.call(Call::Membership).await? else {
         return Err(Problem::new(INTERNAL, "the membership in force is not here"));
@@ -214,7 +217,11 @@ pub(crate) async fn network(State(api): State<Api>, room: Room, asked: Asked) ->
     tag = "network",
     responses((status = 200, description = "As it sees itself", body = StatusView)),
 )]
-pub(crate) async fn status(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn status(
+    State(api): State<Api>,
+    room: Room,
+    asked: Asked,
+) -> Result<Response, Problem> {
     asked.end()?;
     let (status, members) = (api.service.status.get(), api.service.members.now());
     room.json(&StatusView::new(&status, &members))
@@ -228,7 +235,7 @@ pub(crate) async fn status(State(api): State<Api>, room: Room, asked: Asked) -> 
     tag = "network",
     responses((status = 200, description = "As each of them says, within the last second", body = NodesView)),
 )]
-pub(crate) async fn nodes(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn nodes(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
     asked.end()?;
     let (own, members) = (api.service.status.get(), api.service.members.now());
     let others = api
@@ -248,13 +255,13 @@ pub(crate) async fn nodes(State(api): State<Api>, room: Room, asked: Asked) -> R
 }
 
 /// The other nodes, asked as one of them.
-pub(crate) struct Neighbours {
+pub(in crate::api::http) struct Neighbours {
     key: SecretKey,
     told: Mutex<Option<(Instant, Arc<[NodeStatus]>)>>,
 }
 
 impl Neighbours {
-    pub(crate) fn new(key: SecretKey) -> Self {
+    pub(in crate::api::http) fn new(key: SecretKey) -> Self {
         let told = Mutex::default();
         Self { key, told }
     }

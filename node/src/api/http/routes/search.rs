@@ -6,7 +6,7 @@ use std::str::FromStr;
 use axum::extract::State;
 use axum::response::Response;
 use quipu_crypto::id::TransactionId;
-use quipu_ledger::store::db::schema::{Family, decode_id};
+use quipu_ledger::store::schema::{Family, decode_id};
 use quipu_ledger::store::{Store, StoreError};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -22,7 +22,7 @@ const PREFIX_DIGITS: RangeInclusive<usize> = 4..=64;
 
 /// The transactions whose ids begin with a prefix.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct IdPage {
+pub(in crate::api::http) struct IdPage {
     /// In ascending order.
     ids: Vec<Digest>,
     /// Whether more ids match than `limit` allows. A longer prefix finds them.
@@ -62,7 +62,11 @@ impl FromStr for IdRange {
     ),
     responses((status = 200, description = "The matching ids, which may be none", body = IdPage)),
 )]
-pub(crate) async fn by_id_prefix(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn by_id_prefix(
+    State(api): State<Api>,
+    room: Room,
+    mut asked: Asked,
+) -> Result<Response, Problem> {
     let (range, limit) = (asked.parameter::<IdRange>("prefix")?, asked.limit()?);
     asked.end()?;
     let range = range.ok_or_else(|| Problem::invalid("'prefix' is missing: give the beginning of a transaction id"))?;

@@ -22,7 +22,7 @@ use crate::api::http::{Api, freshness};
 
 /// A value of the world state.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct EntryView {
+pub(in crate::api::http) struct EntryView {
     namespace: String,
     key: Text,
     value: Text,
@@ -32,7 +32,7 @@ pub(crate) struct EntryView {
 
 /// A value, and the state that it was read from.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct ValueView {
+pub(in crate::api::http) struct ValueView {
     #[serde(flatten)]
     entry: EntryView,
     /// The block after which it was so.
@@ -41,7 +41,7 @@ pub(crate) struct ValueView {
 
 /// A page of the world state.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct EntryPage {
+pub(in crate::api::http) struct EntryPage {
     /// In ascending order of their keys, or descending with `reverse`.
     entries: Vec<EntryView>,
     /// What to give as `after` for the next page; null at the end.
@@ -76,7 +76,11 @@ pub(crate) struct EntryPage {
         (status = 404, description = "This node does not have blocks so old"),
     ),
 )]
-pub(crate) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn list(
+    State(api): State<Api>,
+    room: Room,
+    mut asked: Asked,
+) -> Result<Response, Problem> {
     let namespace = asked.namespace(2)?;
     let cursor = Cursor::take(&mut asked, |key| hex::decode(key).ok())?;
     let mut range = KeyRange::new(namespace.clone(), asked.bytes("prefix")?.unwrap_or_default());
@@ -129,7 +133,11 @@ pub(crate) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -
         (status = 404, description = "The key holds nothing"),
     ),
 )]
-pub(crate) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(
+    State(api): State<Api>,
+    room: Room,
+    mut asked: Asked,
+) -> Result<Response, Problem> {
     let (namespace, key) = (asked.namespace(2)?, asked.name(3, "key")?.to_vec());
     let (at, consistency) = (asked.parameter("at")?, asked.consistency()?);
     asked.end()?;
@@ -184,7 +192,11 @@ pub(crate) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
         (status = 409, description = "No majority has signed it yet"),
     ),
 )]
-pub(crate) async fn proof(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn proof(
+    State(api): State<Api>,
+    room: Room,
+    mut asked: Asked,
+) -> Result<Response, Problem> {
     let key = StateKey::new(&asked.namespace(2)?, asked.name(3, "key")?);
     let at: Option<Height> = asked.parameter("at")?;
     let max_age = freshness::max_age(&mut asked)?;
@@ -228,11 +240,11 @@ impl EntryView {
     }
 }
 
-pub(crate) fn not_executed(last: Height) -> Problem {
+pub(in crate::api::http) fn not_executed(last: Height) -> Problem {
     Problem::invalid(format!("'at': the last block that is executed here is {last}"))
 }
 
 /// The service answers each call with its own kind of answer.
-pub(crate) fn unexpected() -> Problem {
+pub(in crate::api::http) fn unexpected() -> Problem {
     Problem::new(INTERNAL, "the answer does not fit the question")
 }

@@ -57,7 +57,7 @@ const WAITS: [(&str, Wait); 3] = [
 /// A signed transaction in JSON.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Submission {
+pub(in crate::api::http) struct Submission {
     /// The signed bytes, in base64 with padding.
     #[schema(max_length = 349_528, content_encoding = "base64")]
     transaction: String,
@@ -65,7 +65,7 @@ pub(crate) struct Submission {
 
 /// A transaction whose fate is not known yet.
 #[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct Pending {
+pub(in crate::api::http) struct Pending {
     id: Digest,
     status: PendingStatus,
 }
@@ -101,7 +101,7 @@ enum PendingStatus {
         (status = 422, description = "It was refused, and is in no block"),
     ),
 )]
-pub(crate) async fn submit(
+pub(in crate::api::http) async fn submit(
     State(api): State<Api>,
     visitor: Visitor,
     mut room: Room,
@@ -176,7 +176,11 @@ pub(crate) async fn submit(
         (status = 404, description = "It is in no block that this node has executed"),
     ),
 )]
-pub(crate) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(
+    State(api): State<Api>,
+    room: Room,
+    mut asked: Asked,
+) -> Result<Response, Problem> {
     let id = TransactionId(asked.named(2, "id")?);
     let (wait, until) = (
         asked.choice("wait", &WAITS)?.unwrap_or(Wait::Nothing),
@@ -220,7 +224,11 @@ pub(crate) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
         (status = 409, description = "No majority has signed it yet"),
     ),
 )]
-pub(crate) async fn receipt(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn receipt(
+    State(api): State<Api>,
+    room: Room,
+    mut asked: Asked,
+) -> Result<Response, Problem> {
     let id = TransactionId(asked.named(2, "id")?);
     let max_age = freshness::max_age(&mut asked)?;
     let newest = asked.parameter("newest")?.unwrap_or(false) || max_age.is_some();

@@ -2,11 +2,11 @@
 
 use std::future::ready;
 
-use quipu_client::client::{ReadError, ReadOptions};
 use quipu_client::protocol::{CLIENT_ALPN, Entry, ExtendedCall, MAX_REQUEST_BYTES, Request, Response};
 use quipu_client::transport::frame::{FrameReader, framed};
 use quipu_client::transport::quic;
 use quipu_client::transport::tls::Identity;
+use quipu_client::{ReadError, ReadOptions};
 use quipu_ledger::codec;
 use quipu_ledger::range::KeyRange;
 
@@ -23,7 +23,9 @@ impl CallHandler for Growing {
     }
 
     fn call_extended(&self, _: PublicKey, call: ExtendedCall) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
-        let ExtendedCall::ScanRange { after, at, .. } = call;
+        let ExtendedCall::ScanRange { after, at, .. } = call else {
+            panic!("unexpected call {call:?}")
+        };
         let height = at.unwrap_or(Height(self.0.fetch_add(1, Ordering::Relaxed)));
         let key = vec![after.map_or(3, |after| after[0] - 1)];
         let next = (key != [1]).then(|| key.clone().into());

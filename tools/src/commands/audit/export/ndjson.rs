@@ -12,9 +12,9 @@ use quipu_ledger::vote::SignatureEntry;
 use quipu_node::api::http::operations_json;
 use serde_json::{Value, json};
 
-use crate::commands::data::block::Executed;
-use crate::commands::governance::genesis::{membership_json, node_json};
 use crate::output::format::{bytes_json, time_text, with};
+use crate::output::json::{membership_json, node_json};
+use crate::rpc::block::Executed;
 
 /// Writes the line of a block.
 pub(super) fn write(executed: &Executed, output: &mut impl Write) -> io::Result<()> {

@@ -13,7 +13,7 @@ use quipu_ledger::receipt::{Proven, Receipt};
 use serde_json::json;
 
 use super::{proven_json, proven_text};
-use crate::cli::{Global, Identity};
+use crate::args::{Global, Identity};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::output::format::{read_block_name, read_duration, with};

@@ -8,11 +8,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quipu_client::client::{Client, ClientSettings, Endpoint};
 use quipu_client::protocol::{Answer, Call, NodeStatus, Supply, SupplyCall};
+use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::Block;
-use quipu_ledger::snapshot::{HeaderLink, HeaderRun};
+use quipu_ledger::sync::{HeaderLink, HeaderRun};
 use quipu_ledger::verify::{Finding, Level, Place, RawBlock, Source};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{self, Receiver, Sender};

@@ -7,13 +7,11 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quipu_client::client::Endpoint;
+use quipu_client::{Contact, Endpoint};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::Genesis;
 use quipu_ledger::block::Block;
-use quipu_ledger::export;
 use quipu_ledger::verify::{Chain, Finding, Level, Source};
-use quipu_node::config::Contact;
 
 use super::open_export;
 use super::remote::Remote;
@@ -72,9 +70,8 @@ impl Place {
                 chain.check_environment()?;
                 made
             }
-            Self::Export(file) => {
-                export::read(open_export(file)?, genesis, use_it)?.map_err(|finding| self.damaged(&finding))?
-            }
+            Self::Export(file) => quipu_ledger::transfer::read(open_export(file)?, genesis, use_it)?
+                .map_err(|finding| self.damaged(&finding))?,
             Self::Node(endpoint) => {
                 let mut remote = Remote::open(endpoint.clone(), genesis, &asker()?, level)?;
                 let made = use_it(&mut remote);

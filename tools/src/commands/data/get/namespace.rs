@@ -1,9 +1,9 @@
 //! Explains a read that found nothing because its namespace does not exist.
 
-use quipu_client::client::ReadOptions;
+use quipu_client::ReadOptions;
 use quipu_crypto::id::Height;
 
-use super::Reading;
+use crate::args::Reading;
 use crate::error::{Exit, Failure};
 use crate::session::{READ_TIMEOUT, Session};
 

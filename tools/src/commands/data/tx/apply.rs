@@ -10,7 +10,7 @@ use clap::Args;
 use quipu_ledger::operation::Namespace;
 
 use super::send::Sending;
-use crate::cli::Global;
+use crate::args::Global;
 use crate::error::Failure;
 use crate::input;
 use crate::output::Output;

@@ -3,8 +3,8 @@
 //! The whole input is checked before anything is sent. The `--save` file holds a transaction for each record from the
 //! first on, so `--resume` continues an interrupted import without signing a record twice.
 
-pub(super) mod entries;
-pub(super) mod survey;
+pub(crate) mod entries;
+pub(crate) mod survey;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::pipeline::{Content, Delivery, Parcel};
 use super::signed_file::{Reader, Writer};
 use super::submit::executed_before;
 use super::wait::Wait;
-use crate::cli::{Global, Identity, path_parser};
+use crate::args::{Global, Identity, path_parser};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::output::format::{read_duration, read_namespace};

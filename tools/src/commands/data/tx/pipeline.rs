@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use quipu_client::client::Client;
+use quipu_client::Client;
 use quipu_client::protocol::{Receipt, Rejection};
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Namespace, Operation};

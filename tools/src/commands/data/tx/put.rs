@@ -8,7 +8,7 @@ use quipu_ledger::operation::Operation;
 
 use super::send::Sending;
 use super::target::Target;
-use crate::cli::Global;
+use crate::args::Global;
 use crate::error::Failure;
 use crate::input;
 use crate::output::Output;

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::signed_file::Writer;
 use super::wait::{Wait, Waited};
 use super::{outcome_text, receipt_done, receipt_json, without_effect};
-use crate::cli::{Global, Identity};
+use crate::args::{Global, Identity};
 use crate::error::{Exit, Failure};
 use crate::output::format::{read_duration, time_text};
 use crate::output::{Output, describe};

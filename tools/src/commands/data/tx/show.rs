@@ -13,11 +13,12 @@ use serde_json::json;
 
 use super::receipt_text;
 use super::signed_file::Reader;
-use crate::cli::{Global, Identity};
-use crate::commands::data::block::{Origin, Origins};
+use crate::args::{Global, Identity};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::output::format::time_text;
+use crate::rpc::origin::Origin;
+use crate::rpc::origin::fetch::Origins;
 use crate::session::{READ_TIMEOUT, Session, unexpected};
 
 /// Show the status of a transaction: applied, failed, not executed but still possible, or no longer possible. Exits

@@ -12,7 +12,7 @@ use super::pipeline::{Content, Delivery, Parcel};
 use super::signed_file::Reader;
 use super::wait::Wait;
 use super::{outcome_text, receipt_done, receipt_json, without_effect};
-use crate::cli::{Global, Identity};
+use crate::args::{Global, Identity};
 use crate::error::Failure;
 use crate::output::Output;
 use crate::output::format::with;

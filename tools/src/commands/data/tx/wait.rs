@@ -10,7 +10,7 @@ use quipu_crypto::id::Height;
 use serde_json::{Value, json};
 
 use super::submit::executed_before;
-use crate::cli::Global;
+use crate::args::Global;
 use crate::error::{Exit, Failure};
 use crate::output::format::with;
 use crate::rpc::recoveries;
@@ -101,7 +101,7 @@ impl Wait {
 /// The last recovery below the block at `height`.
 async fn last_recovery(session: &Session, height: Height, wait: Duration) -> Result<Option<Height>, Failure> {
     let height = Some(height);
-    let (found, _) = crate::commands::data::block::read(session.call(Call::Block { height }, wait).await?)?;
+    let (found, _) = crate::rpc::block::read(session.call(Call::Block { height }, wait).await?)?;
     let Some(found) = found else { return Ok(None) };
     let recoveries = recoveries::up_to(&session.client, found.block.header().membership, wait).await?;
     Ok(recoveries.last().map(|last| last.height))

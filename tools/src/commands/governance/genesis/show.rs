@@ -3,14 +3,16 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use comfy_table::{Table, presets};
+use comfy_table::Table;
 use quipu_genesis::{GenesisDocument, text};
 use quipu_ledger::membership::Membership;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::error::Failure;
 use crate::output::Output;
 use crate::output::format::{time_text, with};
+use crate::output::json::membership_json;
+use crate::output::table::table;
 
 /// Show the participants and rules of a genesis.
 #[derive(Args, Debug)]
@@ -63,47 +65,6 @@ impl Show {
     }
 }
 
-/// A membership, as every verb writes it.
-pub(crate) fn membership_json(membership: &Membership) -> Value {
-    let organisations = membership.organisations.iter();
-    let organisations: Vec<Value> = organisations
-        .map(|one| json!({"name": one.name, "key": one.key.to_string()}))
-        .collect();
-    let member = |one: &quipu_ledger::membership::Member| {
-        let key = one.key.to_string();
-        json!({"name": one.name, "organisation": one.organisation, "key": key, "roles": one.roles})
-    };
-    let namespace = |one: &quipu_ledger::membership::NamespaceRights| {
-        let writers: Vec<String> = one.writers.iter().map(text::write_grant).collect();
-        json!({"name": one.name.as_str(), "writers": writers})
-    };
-    json!({
-        "organisations": organisations,
-        "members": membership.members.iter().map(member).collect::<Vec<_>>(),
-        "nodes": membership.nodes.iter().map(node_json).collect::<Vec<_>>(),
-        "namespaces": membership.namespaces.iter().map(namespace).collect::<Vec<_>>(),
-        "parameters": {
-            "max_lifetime_ms": membership.parameters.max_lifetime_ms.to_string(),
-            "certificates": membership.parameters.certificates,
-            "approvals": membership.parameters.approvals.to_string(),
-            "state_proofs": membership.parameters.state_proofs,
-        },
-    })
-}
-
-/// A node, as every verb writes it.
-pub(crate) fn node_json(node: &quipu_ledger::membership::Node) -> Value {
-    json!({
-        "slot": node.slot.to_string(),
-        "name": node.name,
-        "organisation": node.organisation,
-        "address": node.address,
-        "role": text::write_node_role(node.role),
-        "key": node.key.to_string(),
-        "incarnation": node.incarnation.to_string(),
-    })
-}
-
 fn tables(membership: &Membership) -> [Table; 4] {
     let mut organisations = table(&["organisation", "administrator"]);
     for one in &membership.organisations {
@@ -137,11 +98,4 @@ fn tables(membership: &Membership) -> [Table; 4] {
         ]);
     }
     [organisations, members, namespaces, nodes]
-}
-
-/// A table without frames: it can be read, and cut by programs.
-pub(crate) fn table(header: &[&str]) -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(header);
-    table
 }

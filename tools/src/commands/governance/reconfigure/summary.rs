@@ -10,7 +10,7 @@ use quipu_ledger::recovery::SignedRecovery;
 use serde_json::{Value, json};
 
 use super::warnings::warnings;
-use super::{diff, printable};
+use super::{difference, printable};
 use crate::error::Failure;
 use crate::output::Output;
 use crate::output::format::with;

@@ -6,20 +6,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quipu_client::client::Client;
-use quipu_client::protocol::{Answer, Call};
+use quipu_client::Client;
+use quipu_client::protocol::{Answer, BackupState, Call};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::random;
 use quipu_ledger::membership::Membership;
-use quipu_node::backup::BackupState;
 use serde_json::json;
 
-use crate::cli::{Global, Identity, path_parser};
-use crate::commands::governance::reconfigure::InForce;
+use crate::args::{Global, Identity, path_parser};
 use crate::error::Failure;
 use crate::output::Output;
 use crate::output::progress::Progress;
+use crate::rpc::membership::InForce;
 use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, Session, unexpected};
 
 /// How long a node may take to say where it stands, when one is chosen.

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use quipu_client::client::{Client, ClientError, ClientSettings, KnownNetwork};
 use quipu_client::protocol::{Answer, Call, Measures, NodeStatus};
+use quipu_client::{Client, ClientError, ClientSettings, KnownNetwork};
 use quipu_crypto::id::{Incarnation, TimeMs};
 use quipu_crypto::key_file;
 use quipu_ledger::membership::{Membership, Node};
@@ -14,9 +14,9 @@ use quipu_node::config::KEY_FILE;
 use quipu_node::start::Prepared;
 
 use super::Finding;
-use crate::commands::governance::reconfigure::InForce;
 use crate::error::Failure;
 use crate::output::format::time_text;
+use crate::rpc::membership::InForce;
 use crate::session::{block_on, endpoints};
 
 /// How long a node may take to answer.

@@ -5,15 +5,15 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use quipu_client::client::Client;
+use quipu_client::Client;
+use quipu_client::protocol::metrics::{StageRead, TimesRead};
 use quipu_client::protocol::{Answer, Call, Measures, NodeStatus};
 use quipu_crypto::id::{Slot, Term};
 use quipu_ledger::membership::Membership;
-use quipu_node::telemetry::latency::{StageRead, TimesRead};
 use serde_json::{Value, json};
 
-use crate::commands::governance::reconfigure::InForce;
 use crate::error::Failure;
+use crate::rpc::membership::InForce;
 use crate::session::Session;
 
 /// How long a node may take to answer.

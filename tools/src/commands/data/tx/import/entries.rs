@@ -7,11 +7,11 @@ use crate::error::Failure;
 use crate::records::{Input, Problem, ReadOptions, Row, Rows, quoted};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::commands::data::tx) struct Entry {
+pub(crate) struct Entry {
     /// The line where the record starts, from 1.
-    pub(in crate::commands::data::tx) line: u64,
-    pub(in crate::commands::data::tx) key: Vec<u8>,
-    pub(in crate::commands::data::tx) value: Vec<u8>,
+    pub(crate) line: u64,
+    pub(crate) key: Vec<u8>,
+    pub(crate) value: Vec<u8>,
 }
 
 impl Entry {
@@ -25,8 +25,8 @@ impl Entry {
 }
 
 /// One pass over the entries of an input.
-pub(in crate::commands::data::tx) struct Entries {
-    pub(in crate::commands::data::tx) rows: Rows,
+pub(crate) struct Entries {
+    pub(crate) rows: Rows,
     input: Input,
     key: String,
     /// `None` stores the whole record.
@@ -36,12 +36,7 @@ pub(in crate::commands::data::tx) struct Entries {
 }
 
 impl Entries {
-    pub(in crate::commands::data::tx) fn open(
-        input: &Input,
-        options: &ReadOptions,
-        key: &str,
-        value: Option<&str>,
-    ) -> Result<Self, Failure> {
+    pub(crate) fn open(input: &Input, options: &ReadOptions, key: &str, value: Option<&str>) -> Result<Self, Failure> {
         Ok(Self {
             rows: Rows::open(input, options, key)?,
             input: input.clone(),

@@ -27,22 +27,18 @@ const SHOWN_RECORDS: usize = 3;
 const SHOWN_CHARS: usize = 200;
 
 /// What a valid input contains.
-pub(in crate::commands::data::tx) struct Survey {
+pub(crate) struct Survey {
     pub(super) records: u64,
     distinct_keys: usize,
     first: Vec<Entry>,
     last: VecDeque<Entry>,
     detected: Vec<(&'static str, Value)>,
-    pub(in crate::commands::data::tx) findings: Findings,
+    pub(crate) findings: Findings,
 }
 
 impl Survey {
     /// Reads all entries. Fails at the first one that could not be sent.
-    pub(in crate::commands::data::tx) fn run(
-        input: &Input,
-        mut entries: Entries,
-        namespace: &Namespace,
-    ) -> Result<Self, Failure> {
+    pub(crate) fn run(input: &Input, mut entries: Entries, namespace: &Namespace) -> Result<Self, Failure> {
         let (mut records, mut first, mut last) = (0_u64, Vec::new(), VecDeque::new());
         // A 128-bit hash stands for each key, so that memory does not depend on the length of the keys.
         let (hasher, mut keys) = (RandomState::new(), HashSet::new());

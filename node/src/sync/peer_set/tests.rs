@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quipu_client::client::Endpoint;
+use quipu_client::Endpoint;
 use quipu_client::protocol::{Answer, Call, ClockStatus, DiskStatus, NodeStatus, Supply, SupplyCall, Unavailable};
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_ledger::block::Executed;
@@ -15,7 +15,7 @@ use quipu_ledger::limits::RUN_BYTES;
 use quipu_ledger::snapshot::{Arrival, Image};
 use quipu_ledger::store::{Store, StoreError};
 
-use super::peer_set::{Outside, Suppliers};
+use super::{Outside, Suppliers};
 use crate::network::tests::{key, network_id};
 
 /// What a peer makes of an honest answer, and how long that takes. None where it is silent.

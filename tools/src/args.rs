@@ -1,0 +1,114 @@
+//! Arguments that several commands share.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use clap::{Args, ValueEnum};
+use quipu_client::{Contact, protocol};
+use quipu_ledger::operation::Namespace;
+
+use crate::output::Format;
+use crate::output::format::{Contacts, read_contacts, read_duration, read_namespace};
+
+/// Options accepted by every subcommand.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Global {
+    /// Output format. JSON output is one object; errors are then JSON too, on standard error.
+    #[arg(
+        long,
+        global = true,
+        value_enum,
+        default_value_t,
+        env = "QUIPU_OUTPUT",
+        hide_env_values = true
+    )]
+    pub(crate) output: Format,
+    /// The network to use: a directory created by `network up`, or a genesis file.
+    #[arg(
+        long,
+        global = true,
+        value_name = "DIR|FILE",
+        value_parser = path_parser(),
+        env = "QUIPU_NETWORK",
+        hide_env_values = true
+    )]
+    pub(crate) network: Option<PathBuf>,
+    /// A node to ask first, as shown by `quipu node list`. Needed if the nodes of the genesis have moved or are gone.
+    /// KEY is 64 hex digits or a public key file. Can be repeated.
+    #[arg(
+        long = "contact",
+        global = true,
+        value_name = "KEY@HOST:PORT",
+        value_parser = read_contacts,
+        env = "QUIPU_CONTACTS",
+        hide_env_values = true
+    )]
+    pub(crate) contacts: Vec<Contacts>,
+    /// How long to wait for the network (default: 10s for reads, 30s for a transaction, 120s for each transaction of a
+    /// bulk submission).
+    #[arg(long, global = true, value_name = "TIME", value_parser = read_duration)]
+    pub(crate) timeout: Option<Duration>,
+}
+
+impl Global {
+    /// The contacts of every `--contact`.
+    pub(crate) fn contacts(&self) -> Vec<Contact> {
+        self.contacts.iter().flat_map(|contacts| contacts.0.clone()).collect()
+    }
+}
+
+/// The identity used to connect to the network.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Identity {
+    /// The key file of a member (default for a development network: its client.key).
+    #[arg(
+        id = "identity",
+        long = "key",
+        value_name = "FILE",
+        value_parser = path_parser(),
+        env = "QUIPU_KEY",
+        hide_env_values = true
+    )]
+    pub(crate) key: Option<PathBuf>,
+}
+
+/// Takes an empty path as well: an empty variable of the environment means the same as none.
+pub(crate) fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().map(PathBuf::from)
+}
+
+/// Consistency level of a read.
+#[derive(Clone, Copy, Debug, Default, ValueEnum)]
+pub(crate) enum Consistency {
+    /// Sees every previously acknowledged write; confirmed by the leader.
+    #[default]
+    Linearizable,
+    /// Reads the responding node's local state; may be stale, but needs no leader.
+    Local,
+}
+
+impl From<Consistency> for protocol::Consistency {
+    fn from(consistency: Consistency) -> Self {
+        match consistency {
+            Consistency::Linearizable => Self::Linearizable,
+            Consistency::Local => Self::Local,
+        }
+    }
+}
+
+/// Options shared by `get`, `scan` and `history`.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct Reading {
+    /// The namespace to read from.
+    #[arg(long, default_value = "default", value_parser = read_namespace)]
+    pub(crate) namespace: Namespace,
+    /// The key or prefix is given in hex.
+    #[arg(long)]
+    pub(crate) hex: bool,
+    /// Consistency level of the read.
+    #[arg(long, value_enum, default_value_t)]
+    pub(crate) consistency: Consistency,
+    #[command(flatten)]
+    pub(crate) identity: Identity,
+}

@@ -1,0 +1,59 @@
+//! JSON forms of ledger data that several commands print.
+
+use quipu_client::protocol::Entry;
+use quipu_genesis::text;
+use quipu_ledger::membership::Membership;
+use serde_json::{Value, json};
+
+use super::format::{bytes_json, version_json};
+
+/// A membership, as every verb writes it.
+pub(crate) fn membership_json(membership: &Membership) -> Value {
+    let organisations = membership.organisations.iter();
+    let organisations: Vec<Value> = organisations
+        .map(|one| json!({"name": one.name, "key": one.key.to_string()}))
+        .collect();
+    let member = |one: &quipu_ledger::membership::Member| {
+        let key = one.key.to_string();
+        json!({"name": one.name, "organisation": one.organisation, "key": key, "roles": one.roles})
+    };
+    let namespace = |one: &quipu_ledger::membership::NamespaceRights| {
+        let writers: Vec<String> = one.writers.iter().map(text::write_grant).collect();
+        json!({"name": one.name.as_str(), "writers": writers})
+    };
+    json!({
+        "organisations": organisations,
+        "members": membership.members.iter().map(member).collect::<Vec<_>>(),
+        "nodes": membership.nodes.iter().map(node_json).collect::<Vec<_>>(),
+        "namespaces": membership.namespaces.iter().map(namespace).collect::<Vec<_>>(),
+        "parameters": {
+            "max_lifetime_ms": membership.parameters.max_lifetime_ms.to_string(),
+            "certificates": membership.parameters.certificates,
+            "approvals": membership.parameters.approvals.to_string(),
+            "state_proofs": membership.parameters.state_proofs,
+        },
+    })
+}
+
+/// A node, as every verb writes it.
+pub(crate) fn node_json(node: &quipu_ledger::membership::Node) -> Value {
+    json!({
+        "slot": node.slot.to_string(),
+        "name": node.name,
+        "organisation": node.organisation,
+        "address": node.address,
+        "role": text::write_node_role(node.role),
+        "key": node.key.to_string(),
+        "incarnation": node.incarnation.to_string(),
+    })
+}
+
+/// An entry of the state as JSON.
+pub(crate) fn entry_json(namespace: &str, entry: &Entry) -> Value {
+    json!({
+        "namespace": namespace,
+        "key": bytes_json(&entry.key),
+        "value": bytes_json(&entry.value),
+        "version": version_json(entry.version),
+    })
+}

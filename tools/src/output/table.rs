@@ -1,0 +1,10 @@
+//! Tables in text output.
+
+use comfy_table::{Table, presets};
+
+/// A table without frames: it can be read, and cut by programs.
+pub(crate) fn table(header: &[&str]) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(header);
+    table
+}
