@@ -1,9 +1,9 @@
-//! Keeps what a backup is: a folder with a copy of a store in `data`, and beside it the manifest, written last, which
-//! says what the copy is and what each of its files must be.
+//! Backups: a directory with a copy of the store in `data`, and a manifest that describes the copy and lists the length
+//! and hash of every file.
 //!
-//! Invariants: a folder without a whole manifest is no backup; a file counts only with the length and hash that the
-//! manifest gives it, and is read once to be checked and copied. A manifest proves that files are as they were, not
-//! that the chain in them is right: that is for `crate::verify`. Leaves where backups are kept to the node.
+//! The manifest is written last, so a directory without a complete manifest is not a backup. A restore reads each file
+//! once, hashing it while it copies. The manifest only shows that the files are unchanged; checking the chain in them
+//! is the verifier's job.
 
 mod manifest;
 
@@ -18,86 +18,86 @@ pub use manifest::{FileRecord, MAX_MANIFEST_BYTES, Manifest, ManifestError};
 
 use crate::store::{OpenError, Standing, Store};
 
-/// Name of the manifest in a backup.
+/// The file name of the manifest in a backup directory.
 pub const MANIFEST_FILE: &str = "manifest";
-/// Name of the folder with the store in a backup.
+/// The subdirectory of a backup that contains the store.
 pub const STORE_DIR: &str = "data";
-/// So much of a file is read at a time.
 const PIECE_BYTES: usize = 1024 * 1024;
 
-/// Why a backup could not be made, read or copied.
+/// An error in creating, reading or restoring a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The folder is no backup.
-    #[error("{} has no file '{MANIFEST_FILE}': it is no backup, or one that was never finished", dir.display())]
+    /// The directory has no manifest.
+    #[error("{} has no file '{MANIFEST_FILE}': it is not a backup, or the backup was never finished", dir.display())]
     NoManifest {
-        /// The folder.
+        /// The backup directory.
         dir: PathBuf,
     },
-    /// The manifest cannot be believed.
+    /// The manifest is invalid.
     #[error("{}: {error}", path.display())]
     Manifest {
-        /// The file.
+        /// The path of the manifest.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Why the manifest is invalid.
         error: ManifestError,
     },
-    /// A file is not the one that was backed up.
+    /// A file does not match the manifest.
     #[error("{}: {fault}", path.display())]
     WrongFile {
-        /// The file.
+        /// The path of the file in the backup.
         path: PathBuf,
-        /// How it differs.
+        /// How the file differs from the manifest.
         fault: FileFault,
     },
-    /// The store says something else of itself than the manifest.
+    /// The store's network, incarnation or heights differ from those in the manifest.
     #[error("{} is not the store that the manifest describes", dir.display())]
     WrongStore {
-        /// The store.
+        /// The backup directory.
         dir: PathBuf,
     },
-    /// The store in the folder does not open.
+    /// The store in the backup cannot be opened.
     #[error(transparent)]
     Store(#[from] OpenError),
-    /// The system failed.
+    /// A file system operation failed.
     #[error("{}: {source}", path.display())]
     System {
-        /// The file or folder.
+        /// The file or directory that was accessed.
         path: PathBuf,
-        /// What it said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// How a file differs from what the manifest says of it.
+/// How a file in a backup differs from the manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FileFault {
-    /// It is not there.
+    /// The manifest lists the file, but it does not exist.
     #[error("it is missing")]
     Missing,
-    /// The manifest does not name it.
-    #[error("the manifest does not name it")]
+    /// The file exists, but the manifest does not list it.
+    #[error("it is not listed in the manifest")]
     Unknown,
-    /// It is shorter or longer.
+    /// The file has the wrong length.
     #[error("it has {found} bytes, the manifest says {expected}")]
     Length {
-        /// In the manifest.
+        /// The length in the manifest, in bytes.
         expected: u64,
-        /// Here.
+        /// The length on disk, in bytes.
         found: u64,
     },
-    /// As long, and different.
-    #[error("its content is not the one that the manifest has the hash of")]
+    /// The file has the right length but the wrong hash.
+    #[error("its content does not match the hash in the manifest")]
     Content,
 }
 
-/// Told how many bytes have been read, and of how many.
+/// A progress callback. It receives the number of bytes read so far and the total.
 pub type Progress<'p> = &'p mut dyn FnMut(u64, u64);
 
-/// Describes the store in `dir`, a copy that `node` has just made, and makes it a backup by writing that down.
+/// Completes the backup in `dir` by hashing its files and writing the manifest. `dir` must contain a copy of the store
+/// that the node named `node` has just made.
 ///
 /// # Errors
-/// Where the copy does not open, or something cannot be read or written.
+/// If the copy cannot be opened, or on an I/O error.
 pub fn seal(dir: &Path, node: &str, progress: Progress<'_>) -> Result<Manifest, BackupError> {
     let data = dir.join(STORE_DIR);
     let standing = standing(&data)?;
@@ -118,10 +118,10 @@ pub fn seal(dir: &Path, node: &str, progress: Progress<'_>) -> Result<Manifest, 
     Ok(manifest)
 }
 
-/// What the store in `data` says of itself; nothing is written there.
+/// Reads the identity and heights of the store in `data` without modifying it.
 ///
 /// # Errors
-/// Where it does not open.
+/// If the store cannot be opened.
 pub fn standing(data: &Path) -> Result<Standing, BackupError> {
     let scratch = tempfile::tempdir().map_err(failed(&std::env::temp_dir()))?;
     let store = Store::open_read_only(data, scratch.path())?;
@@ -132,7 +132,7 @@ impl Manifest {
     /// Reads the manifest of the backup in `dir`.
     ///
     /// # Errors
-    /// Where there is none, or it is not whole.
+    /// If the manifest is missing, unreadable or invalid.
     pub fn read(dir: &Path) -> Result<Self, BackupError> {
         let path = dir.join(MANIFEST_FILE);
         let mut bytes = Vec::new();
@@ -146,7 +146,7 @@ impl Manifest {
         }
     }
 
-    /// Writes it so that it is there whole or not at all, and everything that it names before it.
+    /// Writes the manifest atomically, after syncing the directory of the files that it lists.
     fn write(&self, dir: &Path) -> Result<(), BackupError> {
         sync_dir(&dir.join(STORE_DIR))?;
         let (path, draft) = (dir.join(MANIFEST_FILE), dir.join("manifest.new"));
@@ -160,10 +160,10 @@ impl Manifest {
         sync_dir(dir)
     }
 
-    /// Every file of the backup in `dir` that is not as the manifest says, in order of names.
+    /// Compares the backup in `dir` with the manifest and returns the files that differ, sorted by name.
     ///
     /// # Errors
-    /// Where a file cannot be read: that says nothing about it.
+    /// If a file cannot be read. An I/O error is not reported as a mismatch.
     pub fn compare(&self, dir: &Path, progress: Progress<'_>) -> Result<Vec<(String, FileFault)>, BackupError> {
         let data = dir.join(STORE_DIR);
         let mut found = lengths(&data)?;
@@ -186,10 +186,11 @@ impl Manifest {
         Ok(faults.into_iter().collect())
     }
 
-    /// Copies the store of the backup in `dir` to `data`, an existing folder, and checks all that it copies.
+    /// Copies the store of the backup in `dir` into the existing directory `data`, checking each file against the
+    /// manifest.
     ///
     /// # Errors
-    /// At the first file that is not as the manifest says, or cannot be copied; `data` is then of no use.
+    /// Stops at the first file that does not match or cannot be copied. The caller must then discard `data`.
     pub fn copy_store(&self, dir: &Path, data: &Path, progress: Progress<'_>) -> Result<(), BackupError> {
         let mut counted = Counted::new(self.length(), progress);
         for (name, expected) in &self.files {
@@ -214,7 +215,7 @@ impl Manifest {
     }
 }
 
-/// Counts what is read.
+/// Counts the bytes read and reports them to a progress callback.
 struct Counted<'p> {
     done: u64,
     total: u64,
@@ -236,7 +237,7 @@ impl<'p> Counted<'p> {
     }
 }
 
-/// Reads a file once, into `sink`, and tells what it is.
+/// Copies a file to `sink` and returns its length and hash.
 fn read_through(path: &Path, sink: &mut impl Write, counted: &mut Counted<'_>) -> io::Result<FileRecord> {
     let mut file = File::open(path)?;
     let mut piece = vec![0; PIECE_BYTES];
@@ -260,7 +261,7 @@ fn read_through(path: &Path, sink: &mut impl Write, counted: &mut Counted<'_>) -
     }
 }
 
-/// Names and lengths of all that lies in a folder; nothing does in one that is missing.
+/// Returns the name and length of every entry in `dir`. A missing directory is treated as empty.
 fn lengths(dir: &Path) -> Result<BTreeMap<String, u64>, BackupError> {
     let read = || {
         let entries = match fs::read_dir(dir) {

@@ -1,8 +1,9 @@
-//! Keeps blocks: header, proposer's signature, body; how they are hashed and how they travel.
+//! Blocks and their encoding. A block consists of a header, the proposer's signature and a body.
 //!
-//! Invariants: a block's hash is its header's; `body_root`, `item_count` and `certificate` bind the body to the header;
-//! bytes are encoded once. A [`Block`] is well-formed and bound, nothing more: whether it may follow on its parent is
-//! judged in `rules`. What a header says stands in `header`.
+//! A block's hash is the hash of its header, which commits to the body through `body_root`, `item_count` and
+//! `certificate`. A [`Block`] caches its encoded header and body, so they are encoded only once. The type guarantees
+//! that the block is well-formed and that the body matches the header. Whether it may follow its parent is checked
+//! separately, by `ChainTip`.
 
 mod header;
 
@@ -24,27 +25,27 @@ use crate::transaction::SignedTransaction;
 use crate::vote::SignatureEntry;
 pub use header::{Executed, HEADER_VERSION, HEADER_VERSIONS, Header, Kind};
 
-/// What a block contains.
+/// The contents of a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Body {
-    /// By kind.
+    /// The votes, transactions or membership record, depending on the block's kind.
     pub items: Items,
-    /// The newest certificate, where this block is the first to name it.
+    /// The newest commit certificate, if no earlier block includes it.
     pub certificate: Option<Certificate>,
 }
 
-/// The items of a body.
+/// The items of a block body, with one variant for each kind of block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Items {
-    /// Of an opening block.
+    /// The votes that elected the proposer of an opening block.
     Votes(Vec<SignatureEntry>),
-    /// Of a transactions block.
+    /// The transactions, in execution order.
     Transactions(Vec<SignedTransaction>),
-    /// Of a membership block.
+    /// The single record of a membership block.
     Membership(Box<MembershipRecord>),
 }
 
-/// A body in its encoding. Transactions are byte strings: whoever hashes them need not open them.
+/// The wire form of [`Items`]. Transactions are byte strings, so they can be hashed without being decoded.
 #[derive(Serialize, Deserialize)]
 enum EncodedItems {
     Votes(#[serde(deserialize_with = "votes")] Vec<SignatureEntry>),
@@ -66,7 +67,7 @@ struct EncodedBody {
     certificate: Option<Certificate>,
 }
 
-/// A block in its encoding: parts that are hashed and stored apart stay byte strings.
+/// The wire form of a block. The header and body are byte strings because they are hashed and stored separately.
 #[derive(Serialize, Deserialize)]
 struct EncodedBlock {
     header: serde_bytes::ByteBuf,
@@ -74,11 +75,11 @@ struct EncodedBlock {
     body: serde_bytes::ByteBuf,
 }
 
-/// Header, signature and body of a block, header and body encoded.
+/// The encoded header, the signature and the encoded body of a block.
 pub(crate) type Unread = (Vec<u8>, Option<Signature>, Vec<u8>);
 
 impl Items {
-    /// The kind of block that these belong in.
+    /// The kind of block that contains such items.
     #[must_use]
     pub const fn kind(&self) -> Kind {
         match self {
@@ -88,7 +89,8 @@ impl Items {
         }
     }
 
-    /// The Merkle leaves, in order. That of a membership record is the root of two: of its voters, and of itself.
+    /// The Merkle leaves of the items, in order. A membership record has a single leaf, which is itself the root of
+    /// two: the voter set and the whole record.
     #[must_use]
     pub fn leaves(&self) -> Vec<Hash> {
         match self {
@@ -101,7 +103,7 @@ impl Items {
         }
     }
 
-    /// How many.
+    /// The number of items.
     #[must_use]
     pub fn count(&self) -> u32 {
         let count = match self {
@@ -114,7 +116,7 @@ impl Items {
 }
 
 impl Body {
-    /// The root that a header names: Merkle root of the items, bound to their count.
+    /// Computes the header's `body_root`: the Merkle root of the items, hashed with their count.
     #[must_use]
     pub fn root(&self) -> Hash {
         merkle::bind(
@@ -124,7 +126,7 @@ impl Body {
         )
     }
 
-    /// The canonical bytes.
+    /// Returns the canonical encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let items = match &self.items {
@@ -143,10 +145,10 @@ impl Body {
         })
     }
 
-    /// Reads a body from its canonical bytes.
+    /// Decodes a body from its canonical encoding.
     ///
     /// # Errors
-    /// Where the bytes, a transaction among them or a count are not valid.
+    /// If the encoding or one of the transactions is invalid, or a list exceeds its limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let encoded: EncodedBody = codec::decode(bytes, MAX_BLOCK_BYTES)?;
         let items = match encoded.items {
@@ -195,7 +197,7 @@ fn within(count: usize, cap: usize, what: &'static str) -> Result<(), DecodeErro
     }
 }
 
-/// A well-formed block whose body is the one that its header names. Cheap to clone.
+/// A well-formed block whose body matches its header. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block(Arc<Parts>);
 
@@ -209,49 +211,49 @@ struct Parts {
     body_bytes: Vec<u8>,
 }
 
-/// Why parts are not a block.
+/// An error in decoding a block or assembling it from its parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlockError {
-    /// Header, body or the whole could not be read.
+    /// The block, its header or its body could not be decoded.
     #[error("{part}: {error}")]
     Decode {
-        /// Which part.
+        /// The part that failed: `"block"`, `"header"` or `"body"`.
         part: &'static str,
-        /// Why.
+        /// The decoding error.
         error: DecodeError,
     },
-    /// A header of a version that this program does not know.
-    #[error("header version {0} is not known here")]
+    /// This release does not support the header's version.
+    #[error("unsupported header version {0}")]
     UnknownVersion(u8),
-    /// The items are not of the header's kind.
-    #[error("the body is not of the kind that the header names")]
+    /// The items do not match the header's `kind`.
+    #[error("the body does not match the block kind in the header")]
     WrongKind,
-    /// The items are not as many as the header says.
-    #[error("the body has another number of items than the header names")]
+    /// The number of items differs from the header's `item_count`.
+    #[error("the body does not match the header's item_count")]
     WrongCount,
     /// The items are not those that the header commits to.
-    #[error("the body is not the one that the header's body_root names")]
+    #[error("the body does not match the header's body_root")]
     WrongBodyRoot,
     /// The certificate is not the one that the header commits to.
-    #[error("the certificate is not the one that the header names")]
+    #[error("the certificate does not match its digest in the header")]
     WrongCertificate,
 }
 
 impl Block {
-    /// Joins the parts of a block that was made here. `header` must name `body`.
+    /// Assembles a locally built block.
     ///
     /// # Errors
-    /// [`BlockError`] where it does not.
+    /// [`BlockError`] if `body` does not match `header`, or the header's version is unsupported.
     pub fn new(header: Header, signature: Option<Signature>, body: Body) -> Result<Self, BlockError> {
         let header_bytes = codec::encode(&header);
         let body_bytes = body.encode();
         Self::join(header, header_bytes, signature, body, body_bytes)
     }
 
-    /// Reads a block from the parts in which it is stored.
+    /// Decodes a block from the separate parts in which it is stored.
     ///
     /// # Errors
-    /// [`BlockError`] where a part is not valid or they do not belong together.
+    /// [`BlockError`] if a part is invalid or the body does not match the header.
     pub fn from_parts(
         header_bytes: Vec<u8>,
         signature: Option<Signature>,
@@ -296,7 +298,8 @@ impl Block {
         })))
     }
 
-    /// The same block without its proposer's signature, for readers who know its hash: that binds all but this.
+    /// Returns a copy without the proposer's signature, for verifiers that already know the block's hash. The hash
+    /// covers everything except the signature.
     #[must_use]
     pub fn unsigned(&self) -> Self {
         let parts = &*self.0;
@@ -310,26 +313,26 @@ impl Block {
         }))
     }
 
-    /// Reads a block as it travels.
+    /// Decodes a block from its wire format.
     ///
     /// # Errors
-    /// [`BlockError`] where the bytes are not a well-formed block.
+    /// [`BlockError`] if the bytes are not a well-formed block.
     pub fn decode(bytes: &[u8]) -> Result<Self, BlockError> {
         let (header, signature, body) = Self::split(bytes)?;
         Self::from_parts(header, signature, body)
     }
 
-    /// The parts of a block as it travels, unread: header, signature, body.
+    /// Splits the wire format into header, signature and body, without decoding the header or the body.
     ///
     /// # Errors
-    /// Where the bytes are no such parts.
+    /// If the outer encoding is invalid.
     pub(crate) fn split(bytes: &[u8]) -> Result<Unread, BlockError> {
         let encoded: EncodedBlock =
             codec::decode(bytes, MAX_BLOCK_BYTES).map_err(|error| BlockError::Decode { part: "block", error })?;
         Ok((encoded.header.into_vec(), encoded.signature, encoded.body.into_vec()))
     }
 
-    /// The block as it travels.
+    /// Encodes the block in its wire format.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(&EncodedBlock {
@@ -339,7 +342,7 @@ impl Block {
         })
     }
 
-    /// Height, term and hash.
+    /// The block's height, term and hash.
     #[must_use]
     pub fn id(&self) -> BlockId {
         BlockId {
@@ -349,43 +352,43 @@ impl Block {
         }
     }
 
-    /// Hash of the header.
+    /// The block's hash, which is the hash of its encoded header.
     #[must_use]
     pub fn hash(&self) -> Hash {
         self.0.hash
     }
 
-    /// The header.
+    /// The decoded header.
     #[must_use]
     pub fn header(&self) -> &Header {
         &self.0.header
     }
 
-    /// The header's bytes.
+    /// The encoded header.
     #[must_use]
     pub fn header_bytes(&self) -> &[u8] {
         &self.0.header_bytes
     }
 
-    /// The proposer's signature over the hash; none at height 0 only.
+    /// The proposer's signature over the hash. `None` for the genesis block and after [`Self::unsigned`].
     #[must_use]
     pub fn signature(&self) -> Option<&Signature> {
         self.0.signature.as_ref()
     }
 
-    /// The body.
+    /// The decoded body.
     #[must_use]
     pub fn body(&self) -> &Body {
         &self.0.body
     }
 
-    /// The body's bytes.
+    /// The encoded body.
     #[must_use]
     pub fn body_bytes(&self) -> &[u8] {
         &self.0.body_bytes
     }
 
-    /// Its transactions; none in blocks of other kinds.
+    /// The block's transactions. Empty for opening blocks and membership blocks.
     #[must_use]
     pub fn transactions(&self) -> &[SignedTransaction] {
         match &self.0.body.items {
@@ -394,7 +397,7 @@ impl Block {
         }
     }
 
-    /// The membership that it carries, if it is a membership block.
+    /// The new membership, if this is a membership block.
     #[must_use]
     pub fn membership(&self) -> Option<&Membership> {
         match &self.0.body.items {
@@ -403,7 +406,7 @@ impl Block {
         }
     }
 
-    /// Its length as it travels, within a few bytes.
+    /// The size of the wire format in bytes, accurate to within a few bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         self.0

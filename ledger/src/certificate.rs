@@ -1,7 +1,7 @@
-//! Keeps commit certificates: a majority's signed claim to have stored a block durably in one view.
+//! Commit certificates: signatures by a majority of the voters that they durably stored a block in the same term.
 //!
-//! Invariants: the format is fixed for good, because headers bind its digest; [`judge`] is the one rule of validity,
-//! for nodes and auditors alike. Leaves asking for signatures and gathering them to the nodes.
+//! The encoding can never change, because headers commit to a certificate's digest. Nodes and auditors both check
+//! certificates with [`verify`].
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, NetworkId, Term};
@@ -14,12 +14,12 @@ use crate::membership::Membership;
 use crate::rules::quorum::{self, QuorumFault};
 use crate::vote::{EngineId, SignatureEntry};
 
-/// What a voter signs after it has stored a block durably.
+/// The statement that a voter signs after it has stored a block durably.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitStatement {
-    /// The network.
+    /// The network that the block belongs to.
     pub network: NetworkId,
-    /// The engine.
+    /// The consensus engine that ordered the block.
     pub engine: EngineId,
     /// The term in which the signer accepted the block.
     pub view: Term,
@@ -32,13 +32,13 @@ pub struct CommitStatement {
 }
 
 impl CommitStatement {
-    /// What is signed.
+    /// The hash that voters sign.
     #[must_use]
     pub fn digest(&self) -> Hash {
         Hash::of(Context::Commit, &[&codec::encode(self)])
     }
 
-    /// The certificate that these signatures over it make, sorted by (slot, outgoing) and unique.
+    /// Builds a certificate from signatures over this statement, which must be unique and sorted by (slot, outgoing).
     #[must_use]
     pub const fn certified_by(self, signatures: Vec<SignatureEntry>) -> Certificate {
         Certificate {
@@ -52,12 +52,12 @@ impl CommitStatement {
     }
 }
 
-/// A majority's signatures over one statement.
+/// Proof that a block is committed: a majority's signatures over one [`CommitStatement`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    /// The engine.
+    /// The consensus engine that ordered the block.
     pub engine: EngineId,
-    /// The one view of all signatures.
+    /// The term in which all signers accepted the block.
     pub view: Term,
     /// The certified block's height.
     pub height: Height,
@@ -65,12 +65,12 @@ pub struct Certificate {
     pub hash: Hash,
     /// Height of the membership block in force at `height`.
     pub membership: Height,
-    /// Sorted by (slot, outgoing), unique.
+    /// The voters' signatures, unique and sorted by (slot, outgoing).
     pub signatures: Vec<SignatureEntry>,
 }
 
 impl Certificate {
-    /// What each of its signatures is over, in this network.
+    /// The statement that each voter signed, given the network id.
     #[must_use]
     pub const fn statement(&self, network: NetworkId) -> CommitStatement {
         CommitStatement {
@@ -83,46 +83,48 @@ impl Certificate {
         }
     }
 
-    /// As the header of the block that carries it names it.
+    /// The hash that goes into the header of the block that includes this certificate.
     #[must_use]
     pub fn digest(&self) -> Hash {
         Hash::of(Context::Certificate, &[&codec::encode(self)])
     }
 }
 
-/// Why a certificate proves nothing.
+/// The reason why a commit certificate is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateFault {
-    /// It is of another block.
-    #[error("it is not of this block")]
+    /// The certificate's height or hash differs from the block's.
+    #[error("it is for a different block")]
     WrongBlock,
-    /// It names another membership than the one in force at its block.
-    #[error("it names the membership of height {0}, which is not the one in force")]
+    /// The certificate refers to a membership block other than the one in force at its block.
+    #[error("it refers to membership block {0}, which is not the one in force")]
     WrongMembership(Height),
-    /// Its signers accepted the block in another term than its own, which proves no commit (Raft paper, figure 8).
-    #[error("its view {0} is not the term of its block")]
+    /// The signers accepted the block in a term other than the block's own, which does not prove a commit (Raft paper,
+    /// figure 8).
+    #[error("it was signed in term {0}, which is not the term of its block")]
     WrongView(Term),
-    /// Its signatures are no majority.
+    /// The signatures are not a valid quorum.
     #[error(transparent)]
     Quorum(#[from] QuorumFault),
 }
 
-/// Whether `certificate` proves that the block of `header` is final, `membership` being the one in force at its height.
+/// Checks that `certificate` proves that the block with `header` is committed. `membership` must be the one in force at
+/// that height.
 ///
-/// For Raft: the signers accepted the block in the block's own term. A block of an older term that a majority holds
-/// may still be replaced, so a certificate with another view proves nothing, whoever signed it.
+/// The signers must have accepted the block in the block's own term. In Raft, a block from an earlier term can still be
+/// replaced even if a majority stores it, so a certificate from any other term proves nothing.
 ///
 /// # Errors
-/// The first thing that is wrong.
+/// The first check that fails.
 pub fn judge(certificate: &Certificate, header: &Header, membership: &Membership) -> Result<(), CertificateFault> {
     judge_unless(certificate, header, &membership.electorate(), false)
 }
 
-/// As [`judge`], but the signatures are not verified again where they were `verified`, each over this very statement,
-/// before they were put together.
+/// Like [`verify`], but takes a voter set. Pass `verified = true` to skip signature verification if each signature has
+/// already been verified over this exact statement.
 ///
 /// # Errors
-/// The first thing that is wrong.
+/// The first check that fails.
 pub fn judge_unless(
     certificate: &Certificate,
     header: &Header,

@@ -1,7 +1,8 @@
-//! Keeps the one way from values to bytes and back: postcard, strict.
+//! The canonical binary encoding of ledger data: postcard, with strict decoding.
 //!
-//! Invariant: `decode(b) == Ok(v)` only if `encode(v) == b`: postcard's own decoder takes non-minimal varints, so what
-//! does not re-encode to the same bytes is refused. The length cap comes first, trailing bytes are refused.
+//! `decode(b) == Ok(v)` only if `encode(v) == b`. Postcard's own decoder accepts non-minimal varints, so this module
+//! rejects any input that does not re-encode to the same bytes, as well as trailing bytes. The length limit is checked
+//! before decoding.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -10,35 +11,35 @@ use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, SeqAccess, Visitor};
 
-/// Why bytes were refused.
+/// An error in decoding ledger data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// Longer than anything of that kind may be.
+    /// The input exceeds the size limit for its type.
     #[error("{length} bytes, at most {cap} are allowed")]
     TooLong {
-        /// Length given.
+        /// The input's length in bytes.
         length: usize,
-        /// Longest allowed.
+        /// The limit in bytes.
         cap: usize,
     },
-    /// Ends early, or holds something that the type cannot hold.
+    /// The input is truncated or contains a value that is invalid for the type.
     #[error("not a valid encoding")]
     Malformed,
-    /// Valid, but not the shortest form, or with bytes left over.
+    /// The input decodes, but has a non-minimal encoding or trailing bytes.
     #[error("not the canonical encoding")]
     NotCanonical,
-    /// Decoded, but a count, length or name in it is out of bounds.
+    /// The input decodes, but a count, length or name is out of bounds.
     #[error("out of bounds: {0}")]
     OutOfBounds(&'static str),
-    /// Begins with another version than the one that is read here, or is something else.
+    /// The first byte is not the expected version. The input has another version or another type.
     #[error("{0}")]
     Version(&'static str),
 }
 
-/// The canonical bytes of `value`.
+/// Returns the canonical encoding of `value`.
 ///
 /// # Panics
-/// Never for the types of this crate: postcard fails only on sequences of unknown length, which none of them has.
+/// Never for the types of this crate: postcard fails only on sequences of unknown length, and none of them has one.
 #[must_use]
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     match postcard::to_stdvec(value) {
@@ -47,10 +48,10 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     }
 }
 
-/// [`encode`], where about `length` bytes are expected: no memory is asked for twice, nor moved.
+/// Like [`encode`], but preallocates `length` bytes to avoid reallocation.
 ///
 /// # Panics
-/// As [`encode`].
+/// See [`encode`].
 #[must_use]
 pub fn encode_sized<T: Serialize + ?Sized>(value: &T, length: usize) -> Vec<u8> {
     match postcard::to_extend(value, Vec::with_capacity(length)) {
@@ -59,10 +60,10 @@ pub fn encode_sized<T: Serialize + ?Sized>(value: &T, length: usize) -> Vec<u8> 
     }
 }
 
-/// As [`decode`], for what begins with a version: `other` says what one of another version is.
+/// Like [`decode`], for a type whose first byte is `version`. `other` is the error message for any other first byte.
 ///
 /// # Errors
-/// As [`decode`]; [`DecodeError::Version`] where it begins with another byte.
+/// [`DecodeError::Version`] if the first byte differs, otherwise the errors of [`decode`].
 pub fn decode_version<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
     cap: usize,
@@ -75,10 +76,10 @@ pub fn decode_version<T: Serialize + DeserializeOwned>(
     decode(bytes, cap)
 }
 
-/// Reads a value from its canonical bytes, at most `cap` of them.
+/// Decodes a value from a canonical encoding of at most `cap` bytes.
 ///
 /// # Errors
-/// [`DecodeError`] where the bytes are too long, malformed or not canonical.
+/// [`DecodeError`] if the input is too long, malformed or not canonical.
 pub fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8], cap: usize) -> Result<T, DecodeError> {
     if bytes.len() > cap {
         return Err(DecodeError::TooLong {
@@ -93,12 +94,12 @@ pub fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8], cap: usize) -> Resu
     Ok(value)
 }
 
-/// Whether `encode(value) == bytes`, without making them again.
+/// Whether `encode(value) == bytes`, without allocating.
 fn encodes_to<T: Serialize + ?Sized>(value: &T, bytes: &[u8]) -> bool {
     postcard::serialize_with_flavor(value, Expected(bytes)).unwrap_or(false)
 }
 
-/// What is still to come of an encoding; an output that takes nothing else.
+/// A postcard output that compares instead of writing. It holds the remaining expected bytes and fails on a mismatch.
 struct Expected<'b>(&'b [u8]);
 
 impl Flavor for Expected<'_> {
@@ -120,11 +121,11 @@ impl Flavor for Expected<'_> {
     }
 }
 
-/// Reads a list of at most `MAX` items, for `#[serde(deserialize_with)]`: items that take no bytes of their own could
-/// otherwise cost many times the memory of the bytes that claim them.
+/// Deserialises a list of at most `MAX` items, for use with `#[serde(deserialize_with)]`. Without a limit, a short
+/// input of tiny items could make the decoder allocate many times its size.
 ///
 /// # Errors
-/// Where there are more.
+/// If the list has more than `MAX` items.
 pub fn at_most<'de, D, T, const MAX: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: serde::Deserializer<'de>,

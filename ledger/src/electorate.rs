@@ -1,7 +1,7 @@
-//! Keeps who votes by a membership: slots, keys and names, which is all that it takes to count signatures.
+//! Voter sets: the slots, keys and names of a membership's voters, which suffice to verify a quorum of signatures.
 //!
-//! Invariant: a membership block commits to its voters apart from its record, so they can be shown without it: members
-//! and rights make that long, and change more often. Leaves the counting to `rules::quorum`.
+//! A membership block commits to its voter set in a separate Merkle leaf, so proofs can include the voters without the
+//! whole membership. Members and access rights make a membership large, and change more often than voters.
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Slot;
@@ -15,27 +15,27 @@ use crate::limits::MAX_NODES;
 use crate::membership::{Membership, MembershipRecord, Node};
 use crate::vote::SignatureEntry;
 
-/// The voters of a membership, each set in order of slots.
+/// The voters of a membership. Both lists are sorted by slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Electorate {
-    /// The voters among its nodes.
+    /// The current voters, or the incoming ones during joint consensus.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_NODES>")]
     pub voters: Vec<Voter>,
-    /// While joint: the former ones. Empty otherwise.
+    /// The previous voters during joint consensus. Empty otherwise.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_NODES>")]
     pub outgoing: Vec<Voter>,
 }
 
-/// A node that votes.
+/// A voting node's identity and signing key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voter {
-    /// Its number.
+    /// The node's permanent number.
     pub slot: Slot,
-    /// What it is called in texts.
+    /// The node's human-readable name.
     pub name: String,
-    /// The organisation that runs it.
+    /// The name of the organisation that runs the node.
     pub organisation: String,
-    /// What it signs with.
+    /// The public key that verifies the node's signatures.
     pub key: PublicKey,
 }
 
@@ -51,20 +51,20 @@ impl Voter {
 }
 
 impl Electorate {
-    /// Whose signature an entry says that it is.
+    /// Looks up the voter that `entry` claims as its signer. Does not verify the signature.
     #[must_use]
     pub fn signer(&self, entry: &SignatureEntry) -> Option<&Voter> {
         let set = if entry.outgoing { &self.outgoing } else { &self.voters };
         set.iter().find(|voter| voter.slot == entry.slot)
     }
 
-    /// What the node in this slot signs with: two keys while one takes the place of the other.
+    /// The incoming and outgoing voters with this slot. During a key rotation they have different keys.
     pub fn in_slot(&self, slot: Slot) -> impl Iterator<Item = &Voter> {
         let voters = self.voters.iter().chain(&self.outgoing);
         voters.filter(move |voter| voter.slot == slot)
     }
 
-    /// The root of a membership record with these voters, of which `record` is the leaf.
+    /// The Merkle root of a membership record with this voter set. `record` is the leaf hash of the whole record.
     #[must_use]
     pub fn root_with(&self, record: Hash) -> Hash {
         merkle::root(&[merkle::leaf(Context::VotersLeaf, &codec::encode(self)), record])
@@ -72,7 +72,7 @@ impl Electorate {
 }
 
 impl Membership {
-    /// Who votes by it.
+    /// Extracts the voter set.
     #[must_use]
     pub fn electorate(&self) -> Electorate {
         Electorate {
@@ -83,7 +83,7 @@ impl Membership {
 }
 
 impl Block {
-    /// Who votes by it; nobody where it is no membership block.
+    /// The voter set of a membership block. Empty for other kinds of block.
     #[must_use]
     pub fn electorate(&self) -> Electorate {
         self.membership().map(Membership::electorate).unwrap_or_default()
@@ -91,7 +91,7 @@ impl Block {
 }
 
 impl MembershipRecord {
-    /// Its leaf, beside that of its voters.
+    /// The record's Merkle leaf, which is the sibling of its voter set's leaf.
     #[must_use]
     pub fn leaf(&self) -> Hash {
         merkle::leaf(Context::MembershipLeaf, &codec::encode(self))

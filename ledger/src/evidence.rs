@@ -1,8 +1,9 @@
-//! Keeps evidence: what shows offline, to whoever has the genesis, that a node has signed what no honest node signs.
+//! Evidence of misbehaviour: proof that a node signed something that an honest node never signs. It can be verified
+//! offline, with only the genesis.
 //!
-//! Invariants: a [`Lie`] is what the node itself has signed, held against another word of its own or a majority's, so
-//! nobody can accuse another alone; no order of events, crash or lying peer brings an honest node to sign it. Whose key
-//! it was, the membership blocks say, judged as those of a receipt. Leaves finding lies to the nodes and to audits.
+//! A [`Misbehaviour`] is a node's own signed statement that conflicts with another of its statements or with a
+//! certified one, so a single accuser cannot fabricate it. No reordering, crash or Byzantine peer can make an honest
+//! node sign such a statement. Voter set transitions, verified as in a receipt, show which node the key belonged to.
 
 #[cfg(feature = "store")]
 mod assemble;
@@ -27,50 +28,50 @@ use crate::codec::{self, DecodeError};
 use crate::limits::{MAX_EVIDENCE_BYTES, MAX_RECEIPT_STEPS};
 use crate::receipt::{ReceiptFault, Signer, Step, Voters};
 
-/// The version of evidence. That of version 1 had every membership block in it, and is not read any more.
+/// The format version of evidence. Version 1 contained every membership block and is no longer supported.
 pub const EVIDENCE_VERSION: u8 = 2;
 
-/// A lie, and what tells whose it is.
+/// A node's misbehaviour, with proof that the signing keys were that node's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
-    /// [`EVIDENCE_VERSION`].
+    /// The format version, [`EVIDENCE_VERSION`].
     pub version: u8,
-    /// What was signed.
+    /// The conflicting signed statements.
     pub lie: Lie,
-    /// From the voters of block 0 to those among whom the node had the keys that it signed with.
+    /// The transitions from the genesis voters to a voter set in which the node had the signing keys.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_RECEIPT_STEPS>")]
     pub steps: Vec<Step>,
 }
 
-/// Why evidence proves nothing.
+/// The reason why evidence is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EvidenceFault {
-    /// A statement in it is of another network than the genesis.
-    #[error("it is of another network than this genesis")]
+    /// A statement belongs to a different network than the genesis.
+    #[error("it belongs to another network than this genesis")]
     WrongNetwork,
-    /// An honest node may have signed that.
+    /// The statements do not prove misbehaviour, for the given reason.
     #[error("an honest node may have signed that: {0}")]
     NoLie(&'static str),
-    /// No key that the node had has made a signature in it.
-    #[error("the node in slot {0} did not sign it, with any key that the membership blocks in it show")]
+    /// A signature does not verify under any of the node's keys.
+    #[error("it is not signed by any key that its membership blocks list for the node in slot {0}")]
     NotSigned(Slot),
-    /// A membership block in it is not what it should be, or what a majority has signed is not.
+    /// A voter set transition or a certified header in the evidence is invalid.
     #[error(transparent)]
     Chain(#[from] ReceiptFault),
 }
 
-/// What is certain if nobody else had the node's key.
+/// The result of verifying evidence. It shows that the node misbehaved, or that its key was compromised.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Guilty {
-    /// The node's number.
+    /// The slot of the offending node.
     pub slot: Slot,
-    /// What it is called, and who answers for it.
+    /// The names of the node and its organisation.
     pub node: Signer,
-    /// The key that made the first of the signatures.
+    /// The key that made the first signature.
     pub key: PublicKey,
-    /// What it signed.
+    /// A summary of the misbehaviour.
     pub said: Said,
 }
 
@@ -81,7 +82,7 @@ impl fmt::Display for Guilty {
 }
 
 impl Evidence {
-    /// A lie of a node that still has a key of the genesis.
+    /// Creates evidence without voter set transitions, which suffices if the node signed with its genesis key.
     #[must_use]
     pub const fn of_founder(lie: Lie) -> Self {
         Self {
@@ -91,25 +92,25 @@ impl Evidence {
         }
     }
 
-    /// The canonical bytes.
+    /// Returns the canonical encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads evidence from its canonical bytes.
+    /// Decodes evidence from its canonical encoding.
     ///
     /// # Errors
-    /// Where they are none, or of a version that this program does not know.
+    /// If the encoding is invalid or its version is unsupported.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let other = "it is of a version of evidence that this program does not read";
+        let other = "unsupported evidence version";
         codec::decode_version(bytes, MAX_EVIDENCE_BYTES, EVIDENCE_VERSION, other)
     }
 
-    /// Who has lied, and how, for someone who has block 0 from a source of trust.
+    /// Verifies the evidence against a trusted genesis block, and returns which node misbehaved and how.
     ///
     /// # Errors
-    /// The first thing for which it proves nothing.
+    /// The first check that fails.
     pub fn verify(&self, genesis: &Block) -> Result<Guilty, EvidenceFault> {
         let said = self.lie.judge(genesis.header().network)?;
         let slot = self.lie.by;

@@ -1,17 +1,17 @@
-//! Keeps the rules of execution: what a block's transactions do to the world state, as a pure function.
+//! Deterministic execution: a pure function from a block and the preceding state to the block's effects.
 //!
-//! Invariants: the outcome depends on the chain up to the block and on nothing else, nor on who runs what beside whom;
-//! the checks come in the order of [`Reason`]; a transaction's operations take effect all or not at all. Leaves loading
-//! and storing to its caller: every key is known before anything runs, so a view is asked once a block.
+//! The effects depend only on the chain up to the block, not on thread scheduling. Transactions are atomic, and their
+//! checks run in the order of the variants of [`Reason`]. All keys are known before a block runs, so they are loaded up
+//! front through a [`StateView`]. The caller stores the effects.
 //!
-//! `run` has what one transaction does, `locks` who may run beside whom (ordered strict two-phase locking, and why it
-//! cannot deadlock), `crew` how the threads of a [`Crew`] share a block. Alone, the same transactions run in order.
+//! With a suitable [`Parallelism`], transactions run concurrently under ordered strict two-phase locking. The effects
+//! are the same as those of running them in block order.
 
 mod crew;
 mod locks;
 mod run;
 
-/// What `locks` is built of: a test builds the same file of other parts.
+/// The atomics of the lock table. The loom test compiles that file with its own version of this module.
 mod sync {
     pub(super) use std::sync::atomic::{AtomicUsize, Ordering};
 }
@@ -30,35 +30,35 @@ use crate::transaction::{SignedTransaction, TransactionBody};
 pub use crew::{Alone, Crew};
 use run::{Plan, Ran, Slot};
 
-/// What execution reads: the state and the replay memory as they are before the block.
+/// Read access to the state and the replay-protection set as they are before the block.
 pub trait StateView {
-    /// Why it could not be read.
+    /// The error returned if a read fails.
     type Error;
 
-    /// What each of `keys` holds, in order.
+    /// Returns the version and the value (or value hash) of each key, in order. Absent keys yield `None`.
     ///
     /// # Errors
-    /// Where the state cannot be read.
+    /// If the state cannot be read.
     fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, Self::Error>;
 
-    /// Whether each of `ids` is in the replay memory, in order.
+    /// Returns, for each of `ids` in order, whether it is in the replay-protection set.
     ///
     /// # Errors
-    /// Where the memory cannot be read.
+    /// If the set cannot be read.
     fn seen(&self, ids: &[Remembered]) -> Result<Vec<bool>, Self::Error>;
 }
 
-/// An entry of the replay memory: an id and when it may be forgotten.
+/// An entry of the replay-protection set: a transaction id, and the time after which it can be pruned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Remembered {
     /// The transaction's `expires_at`.
     pub expires_at: TimeMs,
-    /// Its id.
+    /// The transaction's id.
     pub id: TransactionId,
 }
 
 impl Remembered {
-    /// The entry of a transaction.
+    /// The replay-protection key of `transaction`.
     #[must_use]
     pub fn of(transaction: &SignedTransaction) -> Self {
         Self {
@@ -68,48 +68,51 @@ impl Remembered {
     }
 }
 
-/// What a block does, to be written in one piece.
+/// The effects of executing a block. The store must write them atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects<'b> {
-    /// One for each transaction, in order.
+    /// The result of each transaction, in block order.
     pub results: Vec<TransactionResult>,
-    /// Their leaves under `results_root`.
+    /// The Merkle leaf of each result.
     pub leaves: Vec<Hash>,
-    /// Keys that an applied transaction wrote, each once, sorted.
+    /// The keys that applied transactions wrote, sorted and unique.
     pub changes: Vec<Change<'b>>,
-    /// What the changes add to the sum behind the state digest.
+    /// The amount to add to the homomorphic state hash (LtHash) for these changes.
     pub difference: LatticeHash,
-    /// Positions of the first occurrence of their id: enters the replay memory and the index.
+    /// The positions of transactions that are neither expired nor duplicates. Their ids enter the replay-protection set
+    /// and the transaction index.
     pub first: Vec<u32>,
-    /// Positions of expired transactions, each id once: enters the index unless the id stands there already.
+    /// The positions of expired transactions, once for each id. They enter the transaction index unless it already has
+    /// the id.
     pub expired: Vec<u32>,
 }
 
-/// A key that a block wrote.
+/// The net change that a block made to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change<'b> {
-    /// Which.
+    /// The key that was written.
     pub key: StateKey,
-    /// What it held before the block.
+    /// The key's value before the block, if it had one.
     pub before: Option<Held>,
-    /// What it holds now; nothing before and after where what was not there was deleted.
+    /// The key's value after the block. Both `before` and `after` are `None` if the block deleted an absent key.
     pub after: Option<StoredRef<'b>>,
-    /// One for each transaction that wrote it, in order: its history.
+    /// One entry for each transaction that wrote the key, in block order. These form the key's history.
     pub written: Vec<Written>,
 }
 
-/// One key that one applied transaction wrote.
+/// An applied transaction's write to one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
     /// Position of the transaction in the block.
     pub position: u32,
-    /// Index of its last operation that writes the key.
+    /// The index of the transaction's last operation that writes the key.
     pub operation: u32,
-    /// Whether that one is a delete.
+    /// Whether that operation is a delete.
     pub deleted: bool,
 }
 
-/// Up to which `expires_at` the replay memory is empty after a block of this time.
+/// The pruning boundary of the replay-protection set after a block with this time. Entries that expire before the
+/// boundary are dropped.
 #[must_use]
 pub const fn replay_boundary(time: TimeMs) -> TimeMs {
     match time.0.checked_rem(REPLAY_PURGE_STEP_MS) {
@@ -118,17 +121,17 @@ pub const fn replay_boundary(time: TimeMs) -> TimeMs {
     }
 }
 
-/// What is known of the chain after executing it up to a height: the quadruple, and the sum behind its state digest.
+/// The running result of executing the chain: the execution commitment, and the full state hash needed to continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// The quadruple.
+    /// The commitment after the last executed block.
     pub executed: Executed,
-    /// Its state digest is this one's digest.
+    /// The homomorphic state hash (LtHash). Its digest is `executed.state_digest`.
     pub lattice: LatticeHash,
 }
 
 impl Progress {
-    /// After block 0.
+    /// The progress after the genesis block.
     #[must_use]
     pub fn genesis() -> Self {
         let lattice = LatticeHash::new();
@@ -136,7 +139,8 @@ impl Progress {
         Self { executed, lattice }
     }
 
-    /// After the next block, which had these effects. `state_root` is that of the journal; zero in a network without.
+    /// Returns the progress after the next block, given its effects. `state_root` is the journal's new root, or zero in
+    /// a network without state proofs.
     #[must_use]
     pub fn after(&self, effects: &Effects<'_>, state_root: Hash) -> Self {
         let mut lattice = self.lattice.clone();
@@ -156,7 +160,8 @@ impl Progress {
     }
 }
 
-/// Whether the sender is a member and may do what the operations do. Also admission's early advice.
+/// Checks that the sender is a member and is permitted to perform every operation. Admission also calls this to reject
+/// transactions early, but only the check during execution is authoritative.
 ///
 /// # Errors
 /// [`Reason::UnknownMember`] or [`Reason::NotPermitted`].
@@ -182,10 +187,11 @@ fn has_namespace(membership: &Membership, operation: &Operation) -> bool {
         .is_ok()
 }
 
-/// Executes a block on the state that `view` shows. `membership` is the one in force at the block's height.
+/// Executes a block on the calling thread, against the state in `view`. `membership` must be the one in force at the
+/// block's height.
 ///
 /// # Errors
-/// Only those of the view.
+/// Only if `view` fails.
 pub fn execute<'b, V>(view: &V, block: &'b Block, membership: &'b Membership) -> Result<Effects<'b>, V::Error>
 where
     V: StateView + Sync,
@@ -194,10 +200,10 @@ where
     execute_by(&Alone, view, block, membership)
 }
 
-/// [`execute`], with the work shared out among a crew where there is enough of it. The effects are the same.
+/// Like [`execute`], but runs the block on the threads of `crew` if it is large enough. The effects are the same.
 ///
 /// # Errors
-/// Only those of the view.
+/// Only if `view` fails.
 pub fn execute_by<'b, V>(
     crew: &impl Crew,
     view: &V,
@@ -225,7 +231,7 @@ where
     Ok(effects(plan, ran))
 }
 
-/// Runs all transactions of a block, one after the other.
+/// Runs all transactions of a block in order, on the calling thread.
 fn in_order<'b>(plan: &Plan<'b>, mut slots: Vec<Slot<'b>>) -> Ran<'b> {
     let mut pending = Vec::new();
     let settled = plan

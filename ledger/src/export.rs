@@ -1,8 +1,9 @@
-//! Keeps exports: the whole chain in one file that can be sent through a pipe, kept for years and verified by anyone.
+//! The export format: a whole chain in one file, for streaming, archiving and offline verification. `FORMAT.md`
+//! specifies it.
 //!
-//! Invariants: blocks stand in order and none is left out; the last record says where the chain ends, so a file that
-//! was cut off is never taken for a shorter chain; whoever reads holds one record at a time. `FORMAT.md` has each byte.
-//! Leaves whether the chain in it is right to `rules` and `verify`.
+//! Blocks appear in order and without gaps. A final record identifies the last block, so a truncated file cannot be
+//! mistaken for a shorter chain. The file can be read one record at a time. Checking the chain itself is the verifier's
+//! job.
 
 #[cfg(feature = "store")]
 mod chain;
@@ -27,16 +28,16 @@ use crate::block::Block;
 use crate::certificate::Certificate;
 use crate::codec;
 
-/// What an export begins with: what it is, and the version of all that follows.
+/// The first line of an export: the format name and version.
 pub const EXPORT_TITLE: &[u8; 15] = b"quipu-export 1\n";
 
 #[derive(Serialize, Deserialize)]
 enum Record {
-    /// A block as it travels.
+    /// A block in wire format.
     Block(ByteBuf),
-    /// Of the block just before it.
+    /// A certificate for the preceding block.
     Certificate(Certificate),
-    /// The last block.
+    /// The end marker, which identifies the last block.
     End { height: Height, hash: Hash },
 }
 
@@ -47,20 +48,21 @@ pub struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    /// Begins one; block 0 must follow.
+    /// Starts an export by writing its title. The first block must be the genesis block.
     ///
     /// # Errors
-    /// Where it cannot be written.
+    /// If writing fails.
     pub fn begin(mut output: W) -> io::Result<Self> {
         output.write_all(EXPORT_TITLE)?;
         let last = BlockId::default();
         Ok(Self { output, last })
     }
 
-    /// Adds the next block, and a certificate of it. The order is the caller's duty: a reader refuses any other.
+    /// Appends a block and, optionally, its certificate. The caller must pass blocks in height order; this is checked
+    /// only on reading.
     ///
     /// # Errors
-    /// Where it cannot be written.
+    /// If writing fails.
     pub fn put(&mut self, block: &Block, certificate: Option<&Certificate>) -> io::Result<()> {
         self.last = block.id();
         self.record(&Record::Block(block.encode().into()))?;
@@ -69,10 +71,10 @@ impl<W: Write> Writer<W> {
         })
     }
 
-    /// Says that the chain ends here, and gives the output back, which may have some of it in memory still.
+    /// Writes the end marker and returns the output without flushing it.
     ///
     /// # Errors
-    /// Where it cannot be written.
+    /// If writing fails.
     pub fn end(mut self) -> io::Result<W> {
         let BlockId { height, hash, .. } = self.last;
         self.record(&Record::End { height, hash })?;

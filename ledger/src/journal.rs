@@ -1,12 +1,12 @@
-//! Keeps the state journal: a list that only grows, from which a value of the state, or its absence, can be proven.
+//! The state journal: an authenticated append-only log of state changes, used to prove a key's value or absence.
 //!
-//! Each change of the state appends an [`Entry`]: what a key holds, and the *next key in order*, so that none is
-//! between the two. A bit says whether it still holds. [`Journal::root`] of both Merkle trees, over the entries and
-//! over the bits, stands in the executed quadruple (the idea is that of QMDB, <https://arxiv.org/abs/2501.05262>).
+//! Each change appends a [`JournalEntry`] with the key's value hash and the *next key in sort order*, which shows that
+//! no key lies between the two. Each entry has an *active* bit, which is cleared when a later entry supersedes it.
+//! [`Journal::root`] commits to two Merkle trees, over the entries and over the bits, and is part of the execution
+//! commitment. The design follows QMDB (<https://arxiv.org/abs/2501.05262>).
 //!
-//! Invariants: the current entries are a closed chain from before all keys to the end; a block appends one entry for a
-//! key at most, in order of keys, so the journal follows from the chain. `links` finds the entries, `pieces` has the
-//! trees. Leaves storage to `store`, and what is proven with it to [`crate::proof`].
+//! The active entries form a linked list through all existing keys, starting at a *sentinel* that sorts before every
+//! key. A block appends at most one entry for each key, in key order, so the chain determines the journal.
 
 mod links;
 mod pieces;
@@ -25,43 +25,43 @@ pub use links::{Current, Places, entries};
 pub(crate) use pieces::piece_of;
 pub use pieces::{Journal, PIECE, Piece, state_root};
 
-/// What a key held, and which key was the next one, from some block on.
+/// A record of a key's value and successor, valid from one block until it is superseded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Whose entry it is; `None` for what is before all keys.
+    /// The key, or `None` for the sentinel that sorts before all keys.
     pub key: Option<StateKey>,
-    /// What is said of it.
+    /// The key's version, value hash and successor.
     pub link: Link,
-    /// The block that appended it.
+    /// The height of the block that appended the entry.
     pub height: Height,
-    /// The entry of the same key that it takes the place of.
+    /// The index of the previous entry for the same key, if that was active.
     pub supersedes: Option<u64>,
 }
 
-/// What an entry says of its key.
+/// The version, value hash and successor that a journal entry records for its key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
     /// The transaction that wrote the value, or deleted it.
     pub version: Version,
-    /// Hash of the value; `None` where the key was deleted, and before all keys.
+    /// The hash of the value. `None` for a deleted key and for the sentinel.
     pub value: Option<Hash>,
-    /// The next key that has a value; `None` where there is none, and for a deleted key.
+    /// The next existing key. `None` for the last key and for a deleted key.
     pub next: Option<StateKey>,
-    /// Since which block it is the next one.
+    /// The height since which `next` has been the successor.
     pub since: Height,
 }
 
-/// The current entry of a key.
+/// The active journal entry of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// Its index in the journal.
+    /// The entry's index in the journal.
     pub index: u64,
-    /// What it says.
+    /// The key's version, value hash and successor.
     pub link: Link,
 }
 
 impl Entry {
-    /// The first entry of every journal: there is nothing from before all keys to the end.
+    /// The first entry of every journal: the sentinel without a successor, which represents the empty state.
     #[must_use]
     pub fn first() -> Self {
         Self {
@@ -77,27 +77,27 @@ impl Entry {
         }
     }
 
-    /// Whether it holds when it is appended: one that tells of a deletion never does.
+    /// Whether the entry is active when it is appended. An entry that records a deletion never is.
     #[must_use]
     pub const fn holds(&self) -> bool {
         self.key.is_none() || self.link.value.is_some()
     }
 
-    /// The canonical bytes.
+    /// Returns the canonical encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         codec::encode_sized(self, 160)
     }
 
-    /// Reads an entry from its canonical bytes.
+    /// Decodes an entry from its canonical encoding.
     ///
     /// # Errors
-    /// Where they are none.
+    /// If the encoding is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, MAX_ENTRY_BYTES)
     }
 
-    /// Its leaf in the journal's tree.
+    /// Computes the Merkle leaf of an encoded entry.
     #[must_use]
     pub fn leaf(bytes: &[u8]) -> Hash {
         merkle::leaf(Context::JournalLeaf, bytes)

@@ -1,83 +1,87 @@
-//! Keeps every limit of the data in one place, with the relations between them checked at compile time.
+//! Size and count limits of ledger data. The relations between them are checked at compile time.
 //!
-//! Invariant: what a limit here forbids is refused before it is decoded, so nothing outside decides what is allocated.
+//! Decoders check these limits before they allocate, so untrusted input cannot cause unbounded allocation.
 
-/// Longest encoded signed transaction, bytes.
+/// The maximum size of an encoded signed transaction in bytes.
 pub const MAX_TRANSACTION_BYTES: usize = 256 * 1024;
-/// Most operations in one transaction.
+/// The maximum number of operations in a transaction.
 pub const MAX_OPERATIONS: usize = 1024;
-/// Longest key, bytes. A key has at least one byte.
+/// The maximum length of a key in bytes. Keys cannot be empty.
 pub const MAX_KEY_BYTES: usize = 1024;
-/// Longest name of a namespace, bytes.
+/// The maximum length of a namespace's name in bytes.
 pub const MAX_NAMESPACE_BYTES: usize = 64;
-/// Longest memo, bytes.
+/// The maximum length of a transaction's memo in bytes.
 pub const MAX_MEMO_BYTES: usize = 1024;
 
-/// A leader cuts a block when its transactions reach this many bytes.
+/// The leader stops adding transactions to a block once they total this many bytes.
 pub const BLOCK_CUT_BYTES: usize = 256 * 1024;
-/// Longest encoded block, bytes.
+/// The maximum size of an encoded block in bytes.
 pub const MAX_BLOCK_BYTES: usize = 1024 * 1024;
-/// Most transactions in one block.
+/// The maximum number of transactions in a block.
 pub const MAX_BLOCK_TRANSACTIONS: usize = 8192;
-/// Longest encoded header, bytes.
+/// The maximum size of an encoded header in bytes.
 pub const MAX_HEADER_BYTES: usize = 512;
 
-/// Most nodes in a membership, outgoing ones included.
+/// The maximum number of nodes in a membership. The list of outgoing voters has the same limit.
 pub const MAX_NODES: usize = 64;
-/// Most members, organisations or namespaces in a membership.
+/// The maximum number of members, of organisations, and of namespaces in a membership.
 pub const MAX_MEMBERS: usize = 4096;
-/// Most signature entries in a certificate or an opening block: each node once in each majority.
+/// The maximum number of signatures in a certificate or an opening block. During joint consensus a node can sign once
+/// for each voter set.
 pub const MAX_SIGNATURE_ENTRIES: usize = 2 * MAX_NODES;
-/// Longest encoded certificate, bytes.
+/// The maximum size of an encoded certificate in bytes.
 pub const MAX_CERTIFICATE_BYTES: usize = 128 + 72 * MAX_SIGNATURE_ENTRIES;
 
-/// Longest encoded entry of the state journal, bytes: two keys with their namespaces, and 80 bytes beside them.
+/// The maximum size of an encoded state journal entry in bytes: two keys with their namespaces, plus the other fields.
 pub const MAX_ENTRY_BYTES: usize = 2 * (MAX_NAMESPACE_BYTES + MAX_KEY_BYTES) + 128;
 
-/// Longest encoded state proof, bytes: it has the way to the voters, as a receipt has, and one page of values.
+/// The maximum size of an encoded state proof in bytes. A proof contains voter set transitions and one page of values.
 pub const MAX_PROOF_BYTES: usize = 3 * 1024 * 1024;
-/// Most entries of the state journal in a state proof.
+/// The maximum number of state journal entries in a state proof.
 pub const MAX_PROOF_ENTRIES: usize = 1024;
 
-/// Longest encoded receipt, bytes. Only the recovery of a network with many members makes one long.
+/// The maximum size of an encoded receipt in bytes. Receipts are large only if they span a forced recovery of a network
+/// with many members.
 pub const MAX_RECEIPT_BYTES: usize = 3 * 1024 * 1024;
-/// Longest encoded evidence, bytes. As with receipts, only such a recovery makes it long.
+/// The maximum size of encoded evidence in bytes. Like a receipt, evidence may span a forced recovery.
 pub const MAX_EVIDENCE_BYTES: usize = MAX_RECEIPT_BYTES;
-/// Most blocks between one with transactions and the one whose header names what came of them, in a receipt.
+/// The maximum number of later blocks whose results a receipt includes to link its transaction to an execution
+/// commitment.
 pub const MAX_RECEIPT_RESULTS: usize = 16 * 1024;
-/// Most steps from the voters of block 0 to those who have signed, in a receipt.
+/// The maximum number of voter set transitions in a receipt.
 pub const MAX_RECEIPT_STEPS: usize = 4096;
 
-/// Longest record of an export, bytes: a block, and what stands around it.
+/// The maximum size of an export record in bytes: a block plus its framing.
 pub const MAX_EXPORT_RECORD_BYTES: usize = MAX_BLOCK_BYTES + 64;
 
-/// Smallest and largest `max_lifetime` of transactions that a genesis may set, ms.
+/// The allowed range of a network's maximum transaction lifetime, in milliseconds.
 pub const MAX_LIFETIME_RANGE_MS: std::ops::RangeInclusive<u64> = 10_000..=86_400_000;
-/// Replay memory drops what has expired when header time passes a multiple of this many ms.
+/// Expired ids are pruned from the replay-protection set whenever block time passes a multiple of this many
+/// milliseconds.
 pub const REPLAY_PURGE_STEP_MS: u64 = 10_000;
 
-/// Most that a block's time may be ahead of a follower's clock, ms.
+/// How far a block's time may be ahead of a follower's clock, in milliseconds.
 pub const MAX_TIME_AHEAD_MS: u64 = 5_000;
 
-/// A node refuses to append where less than this many bytes are free: a write must not fail for want of space.
+/// A node stops appending blocks if fewer than this many bytes of disk are free, so that no write fails on a full disk.
 pub const MIN_FREE_BYTES: u64 = 256 * 1024 * 1024;
 
-/// Usual length of a chunk of a state image, bytes.
+/// The average size of a snapshot chunk in bytes.
 pub const CHUNK_BYTES: usize = 1024 * 1024;
-/// A chunk ends at the latest with the record that brings it to so many bytes.
+/// A snapshot chunk ends, at the latest, with the record that brings it to this many bytes.
 pub const FULL_CHUNK_BYTES: usize = 3 * CHUNK_BYTES;
-/// Longest chunk: one record more than a full one.
+/// The maximum size of a snapshot chunk in bytes: a full chunk plus one record.
 pub const MAX_CHUNK_BYTES: usize = FULL_CHUNK_BYTES + MAX_TRANSACTION_BYTES + 4096;
-/// Most chunks of a state image.
+/// The maximum number of chunks in a snapshot.
 pub const MAX_CHUNKS: usize = 100_000;
-/// Longest encoded manifest of a state image, signed.
+/// The maximum size of an encoded, signed snapshot manifest in bytes.
 pub const MAX_IMAGE_MANIFEST_BYTES: usize = MAX_CHUNKS * 32 + 256;
-/// Most headers that are sent at a time.
+/// The maximum number of headers in one state sync batch.
 pub const MAX_HEADER_RUN: usize = 4096;
-/// About so many bytes of headers or blocks are sent at a time, and at least one of them.
+/// The target size of a batch of headers or blocks in bytes. A batch always contains at least one.
 pub const RUN_BYTES: usize = 2 * 1024 * 1024;
 
-// A leader may put one more transaction and a certificate into a block that is full.
+// A leader may add one more transaction and a certificate to a block that is almost full.
 const _: () = assert!(
     BLOCK_CUT_BYTES + MAX_TRANSACTION_BYTES + MAX_HEADER_BYTES + MAX_CERTIFICATE_BYTES + 1024 < MAX_BLOCK_BYTES
 );

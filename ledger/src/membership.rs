@@ -1,7 +1,8 @@
-//! Keeps who takes part: nodes, organisations, members, namespaces, parameters, as a membership block carries them.
+//! The network's membership: nodes, organisations, members (client accounts), namespaces and parameters.
 //!
-//! Invariants: lists are sorted by their first field and unique; slots are never given twice; the membership in force
-//! at a height is that of the last membership block at or below it. Leaves building the first one to `genesis`.
+//! The membership in force at a height is that of the last membership block at or below it. Every list is sorted by its
+//! first field and has no duplicates, and a slot is never reused. Changes use Raft's joint consensus, with one `Joint`
+//! and one `Final` block.
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Incarnation, NetworkId, Slot, TimeMs};
@@ -14,85 +15,85 @@ use crate::codec;
 use crate::operation::Namespace;
 use crate::recovery::SignedRecovery;
 
-/// The whole membership.
+/// The network's complete configuration, as stored in a membership block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// Nodes that order and execute, by slot.
+    /// The nodes that replicate and execute the chain, sorted by slot.
     pub nodes: Vec<Node>,
-    /// While joint: the whole former voter set with its own keys and incarnations. Empty otherwise.
+    /// During joint consensus, all previous voters with their previous keys and incarnations. Empty otherwise.
     pub outgoing: Vec<Node>,
-    /// What the next new node gets: greater than every slot there ever was.
+    /// The slot for the next new node. It is greater than every slot ever assigned.
     pub next_slot: Slot,
-    /// Organisations, by name.
+    /// The organisations, sorted by name.
     pub organisations: Vec<Organisation>,
-    /// Who may send transactions, by key.
+    /// The accounts that may send transactions, sorted by key.
     pub members: Vec<Member>,
-    /// Parts of the state and who may write in each, by name.
+    /// The namespaces and their write permissions, sorted by name.
     pub namespaces: Vec<NamespaceRights>,
-    /// Numbers that all nodes must agree on.
+    /// The settings that all nodes must share.
     pub parameters: Parameters,
 }
 
 /// A node of the network.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
-    /// Its number, for ever.
+    /// The node's permanent number, which is never reused.
     pub slot: Slot,
-    /// What it is called in texts.
+    /// The node's human-readable name.
     pub name: String,
-    /// The organisation that runs it.
+    /// The name of the organisation that runs the node.
     pub organisation: String,
-    /// Its signing and transport key.
+    /// The public key that verifies the node's signatures and authenticates its connections.
     pub key: PublicKey,
-    /// Its data directory.
+    /// The id of the node's data directory. A new data directory needs a new slot.
     pub incarnation: Incarnation,
-    /// `host:port` of its QUIC endpoint.
+    /// The `host:port` of the node's QUIC endpoint.
     pub address: String,
-    /// Whether it votes.
+    /// Whether the node is a voter or a learner.
     pub role: NodeRole,
 }
 
 /// Whether a node votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeRole {
-    /// Counts in every majority.
+    /// Votes in elections and counts towards quorums.
     Voter,
-    /// Receives everything and counts in none.
+    /// Replicates the chain but does not count towards any quorum.
     Learner,
 }
 
-/// A party to the network.
+/// An organisation that takes part in governing the network.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Organisation {
-    /// Its name, unique.
+    /// The organisation's unique name.
     pub name: String,
-    /// The key of its administrator: signs the genesis and requests for changes.
+    /// The public key of its administrator, who signs the genesis and approves membership changes.
     pub key: PublicKey,
 }
 
-/// Someone who may send transactions.
+/// A client account that may send transactions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// The key that signs.
+    /// The public key that verifies the member's transactions.
     pub key: PublicKey,
-    /// What it is called in texts, unique.
+    /// The member's unique, human-readable name.
     pub name: String,
-    /// The organisation that answers for it.
+    /// The name of the organisation that is responsible for the member.
     pub organisation: String,
-    /// Its roles, sorted, unique. Rights in namespaces are given to roles.
+    /// The member's roles, sorted and unique. A namespace can grant write access to a role.
     pub roles: Vec<String>,
 }
 
-/// A namespace and who may write in it.
+/// A namespace and its write permissions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamespaceRights {
-    /// Its name.
+    /// The namespace's name.
     pub name: Namespace,
-    /// Grants; a sender may write where one of them fits. Everyone in the network may read.
+    /// A member may write if any of these grants matches it. All members may read.
     pub writers: Vec<Grant>,
 }
 
-/// Whom a right to write is given to.
+/// The members to whom a namespace grants write access.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Grant {
     /// Every member.
@@ -105,22 +106,24 @@ pub enum Grant {
     Member(String),
 }
 
-/// Numbers that all nodes must agree on.
+/// The settings that all nodes must share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parameters {
-    /// Longest time between a block and the expiry of a transaction in it, ms.
+    /// The maximum time from a block to the expiry of a transaction in it, in milliseconds.
     pub max_lifetime_ms: u64,
     /// Whether voters sign commit certificates.
     pub certificates: bool,
-    /// How many organisations must sign a request for a change of membership.
+    /// The number of organisations that must approve a membership change or a forced recovery.
     pub approvals: u32,
-    /// Whether the state journal is kept, so that single values can be proven. It begins with the network or never.
+    /// Whether nodes maintain the state journal, which state proofs need. This is fixed at genesis.
     pub state_proofs: bool,
 }
 
 impl Parameters {
-    /// The latest expiry of a transaction in a block of this time. One beyond `max_lifetime_ms` fails, but its id is
-    /// remembered until then, so there must be an end: twice that leaves room for clocks that differ.
+    /// The latest `expires_at` allowed for a transaction in a block with this time.
+    ///
+    /// A transaction that expires beyond `max_lifetime_ms` merely fails, but its id stays in the replay-protection set
+    /// until it expires, so a hard limit is needed. Twice the lifetime leaves a margin for clock skew.
     #[must_use]
     pub const fn latest_expiry(&self, time: TimeMs) -> TimeMs {
         TimeMs(time.0.saturating_add(self.max_lifetime_ms.saturating_mul(2)))
@@ -128,14 +131,14 @@ impl Parameters {
 }
 
 impl Membership {
-    /// The slot that follows on those of `nodes`.
+    /// One more than the greatest slot in `nodes`.
     #[must_use]
     pub fn slot_after(nodes: &[Node]) -> Slot {
         nodes.iter().map(|node| node.slot).max().unwrap_or_default().next()
     }
 
-    /// What decides between this membership and the one that was `asked` for: the nodes of both, by the rules and with
-    /// the rights of this one.
+    /// Builds the joint membership for a change from `self` to `asked`. It has the nodes of `asked`, the current voters
+    /// as `outgoing`, and the current organisations, members, rights and parameters.
     #[must_use]
     pub fn joined_with(&self, asked: &Self) -> Self {
         Self {
@@ -146,11 +149,12 @@ impl Membership {
         }
     }
 
-    /// What is left of this membership after its quorum: `survivor` decides alone, and `learners` get its chain. Rights
-    /// and parameters stay, and a change under way is dropped. None where one of them is no node here.
+    /// Builds the membership after a forced recovery: `survivor` is the only voter, and `learners` are the only other
+    /// nodes. Rights and parameters are unchanged, and a change in progress is abandoned. Returns `None` if a slot is
+    /// unknown.
     #[must_use]
     pub fn recovered(&self, survivor: Slot, learners: &[Slot]) -> Option<Self> {
-        // While joint, a node has the key that it had before.
+        // During joint consensus, prefer a node's outgoing record, which has its previous key.
         let known = |slot: Slot| self.outgoing.iter().chain(&self.nodes).find(|node| node.slot == slot);
         let with = |slot: Slot, role| known(slot).map(|node| Node { role, ..node.clone() });
         let learners = learners.iter().map(|slot| with(*slot, NodeRole::Learner));
@@ -174,7 +178,7 @@ impl Membership {
             .and_then(|index| self.members.get(index))
     }
 
-    /// The node in this slot (not an outgoing one).
+    /// The node in this slot, ignoring `outgoing`.
     #[must_use]
     pub fn node(&self, slot: Slot) -> Option<&Node> {
         self.nodes
@@ -183,7 +187,7 @@ impl Membership {
             .and_then(|index| self.nodes.get(index))
     }
 
-    /// The node in this slot; while joint also as it leaves, after as it comes.
+    /// The records for this slot: first the one in `nodes`, then, during joint consensus, the one in `outgoing`.
     pub fn in_slot(&self, slot: Slot) -> impl Iterator<Item = &Node> {
         let nodes = self.nodes.iter().chain(&self.outgoing);
         nodes.filter(move |node| node.slot == slot)
@@ -195,7 +199,7 @@ impl Membership {
         self.nodes.iter().find(|node| node.key == *key)
     }
 
-    /// Voters, not the outgoing ones.
+    /// The voters, ignoring `outgoing`.
     pub fn voters(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| node.role == NodeRole::Voter)
     }
@@ -216,36 +220,36 @@ impl Membership {
     }
 }
 
-/// The one item of a membership block.
+/// The single item of a membership block.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MembershipRecord {
-    /// Block 0: the membership of the genesis.
+    /// The initial membership, in block 0.
     Genesis(Membership),
-    /// The first half of a change: from here on both majorities decide. Members, rights and parameters stay as they
-    /// were until the second half.
+    /// The first step of a change, which enters joint consensus: decisions need a majority of both the old and the new
+    /// voters. Members, rights and parameters do not change until the `Final` block.
     Joint {
-        /// The incoming nodes, with the former voters in `outgoing`: [`Membership::joined_with`].
+        /// The joint membership, as built by [`Membership::joined_with`].
         membership: Membership,
-        /// Who asked for it.
+        /// The change request with its approvals.
         request: SignedRequest,
     },
-    /// The second half: the incoming membership decides alone.
+    /// The second step of a change, which leaves joint consensus and puts the requested membership in force.
     Final {
-        /// The membership that was asked for.
+        /// The requested membership.
         membership: Membership,
-        /// Joint's height.
+        /// The height of the `Joint` block.
         joint: Height,
-        /// Hash of the request that Joint carries.
+        /// The hash of the request in the `Joint` block.
         request: Hash,
-        /// A certificate made under the joint membership that covers Joint.
+        /// A certificate under the joint membership, which proves that the `Joint` block is committed.
         certificate: Certificate,
     },
-    /// The quorum was lost: by the organisations' decision the chain goes on from one survivor. What else was committed
-    /// above it is lost.
+    /// A forced recovery after loss of quorum: the organisations approved continuing from one surviving node's chain.
+    /// Any blocks committed beyond that node's tip are lost.
     Recovery {
-        /// The survivor with its vote, and who gets its chain: [`Membership::recovered`].
+        /// The new membership with the survivor as the only voter, as built by [`Membership::recovered`].
         membership: Membership,
-        /// Who decided it, and what they knew.
+        /// The recovery request with its approvals.
         request: SignedRecovery,
     },
 }
@@ -262,7 +266,7 @@ impl MembershipRecord {
         }
     }
 
-    /// Height of the membership block that was in force before this one.
+    /// The height of the previous membership block, or `None` for the genesis.
     #[must_use]
     pub const fn before(&self) -> Option<Height> {
         match self {
@@ -274,36 +278,37 @@ impl MembershipRecord {
     }
 }
 
-/// What administrators sign to ask for a change.
+/// A request for a membership change, which the organisations' administrators sign.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeRequest {
-    /// The network.
+    /// The network that the request is for.
     pub network: NetworkId,
-    /// Random: a request serves once.
+    /// A random value that makes the request unique.
     pub nonce: [u8; 16],
-    /// Checked against Joint's time.
+    /// The `Joint` block's time must be earlier than this.
     pub expires_at: TimeMs,
-    /// Height of the membership block that it changes: the one in force at Joint's parent.
+    /// The height of the membership block to replace. It must be the one in force at the `Joint` block's parent, so a
+    /// request can be applied only once.
     pub expected_height: Height,
-    /// Hash of that block.
+    /// The hash of that membership block.
     pub expected_hash: Hash,
-    /// The membership asked for, `outgoing` empty.
+    /// The requested membership. Its `outgoing` list must be empty.
     pub membership: Membership,
 }
 
 impl ChangeRequest {
-    /// What is signed.
+    /// The hash that administrators sign.
     #[must_use]
     pub fn hash(&self) -> Hash {
         Hash::of(Context::MembershipRequest, &[&codec::encode(self)])
     }
 }
 
-/// A request with its signatures.
+/// A membership change request with the organisations' approvals.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedRequest {
-    /// What is asked for.
+    /// The requested change.
     pub request: ChangeRequest,
-    /// (organisation, its administrator's signature), sorted by name, unique.
+    /// Each approving organisation's name and its administrator's signature, sorted by name and unique.
     pub approvals: Vec<(String, Signature)>,
 }

@@ -1,7 +1,6 @@
-//! Keeps what a transaction can do to the world state: put, delete, and `require` a condition.
+//! The operations of a transaction: put, delete, and `require`, which checks a condition.
 //!
-//! Invariant: the keys of an operation are known before it runs, so transactions can be locked in block order.
-//! Leaves who may do it to `membership`, and doing it to `execute`.
+//! Each operation states its key up front, so that a block's locks can be queued before its transactions run.
 
 use std::fmt;
 
@@ -11,28 +10,29 @@ use serde::{Deserialize, Serialize};
 use crate::codec::DecodeError;
 use crate::limits::{MAX_KEY_BYTES, MAX_NAMESPACE_BYTES};
 
-/// A named part of the world state with writers of its own. `a-z`, `0-9`, `-`, `_`, `.`; 1 to 64 bytes.
+/// A named part of the state with its own write permissions. A name has 1 to 64 characters from `a-z`, `0-9`, `-`, `_`
+/// and `.`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Namespace(String);
 
 impl Namespace {
-    /// Takes a name.
+    /// Validates a namespace name.
     ///
     /// # Errors
-    /// Where it is empty, too long or has other letters than `a-z`, `0-9`, `-`, `_`, `.`.
+    /// If the name is empty, too long, or has characters other than `a-z`, `0-9`, `-`, `_` and `.`.
     pub fn new(name: impl Into<String>) -> Result<Self, DecodeError> {
         let name = name.into();
         let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
         if name.is_empty() || name.len() > MAX_NAMESPACE_BYTES || !name.bytes().all(allowed) {
             return Err(DecodeError::OutOfBounds(
-                "a namespace has 1 to 64 letters of a-z, 0-9, '-', '_', '.'",
+                "a namespace has 1 to 64 characters from a-z, 0-9, '-', '_', '.'",
             ));
         }
         Ok(Self(name))
     }
 
-    /// The name.
+    /// The namespace's name.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -59,12 +59,12 @@ impl fmt::Display for Namespace {
     }
 }
 
-/// Where in the chain a transaction stands, and so which version of a value it wrote.
+/// The position of a transaction in the chain, which is also the version of the values that it wrote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Version {
-    /// Height of the block.
+    /// The height of the transaction's block.
     pub height: Height,
-    /// Index of the transaction in it, from 0.
+    /// The transaction's zero-based index in the block.
     pub position: u32,
 }
 
@@ -79,50 +79,50 @@ impl fmt::Display for Version {
 pub enum Operation {
     /// Sets a key to a value.
     Put {
-        /// Where.
+        /// The namespace of the key.
         namespace: Namespace,
-        /// 1 to 1024 bytes.
+        /// The key to set, 1 to 1024 bytes long.
         #[serde(with = "serde_bytes")]
         key: Vec<u8>,
-        /// Any bytes, also none.
+        /// The new value, which may be empty.
         #[serde(with = "serde_bytes")]
         value: Vec<u8>,
     },
-    /// Removes a key; not an error where there is none.
+    /// Deletes a key. Deleting an absent key succeeds.
     Delete {
-        /// Where.
+        /// The namespace of the key.
         namespace: Namespace,
-        /// 1 to 1024 bytes.
+        /// The key to delete, 1 to 1024 bytes long.
         #[serde(with = "serde_bytes")]
         key: Vec<u8>,
     },
-    /// Lets the transaction fail unless the condition holds. Sees what earlier operations of the transaction did.
+    /// Fails the transaction unless the condition holds. It sees the writes of earlier operations in the transaction.
     Require {
-        /// Where.
+        /// The namespace of the key.
         namespace: Namespace,
-        /// 1 to 1024 bytes.
+        /// The key to check, 1 to 1024 bytes long.
         #[serde(with = "serde_bytes")]
         key: Vec<u8>,
-        /// What must hold.
+        /// The condition that the key must satisfy.
         condition: Condition,
     },
 }
 
-/// What `require` demands of a key.
+/// The condition that a `require` operation checks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
-    /// There is no value.
+    /// The key does not exist.
     Absent,
-    /// There is a value, whatever it is.
+    /// The key exists, with any value.
     Present,
-    /// The value was written by exactly this version.
+    /// The key exists and has exactly this version.
     Version(Version),
-    /// The value equals these bytes.
+    /// The key exists and has exactly this value.
     Value(#[serde(with = "serde_bytes")] Vec<u8>),
 }
 
 impl Operation {
-    /// The namespace that it reads or writes.
+    /// The namespace that the operation reads or writes.
     #[must_use]
     pub const fn namespace(&self) -> &Namespace {
         match self {
@@ -130,7 +130,7 @@ impl Operation {
         }
     }
 
-    /// The key that it reads or writes.
+    /// The key that the operation reads or writes.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         match self {
@@ -138,16 +138,16 @@ impl Operation {
         }
     }
 
-    /// Whether it changes the state (and so needs the right to write).
+    /// Whether this is a put or a delete, which needs write permission.
     #[must_use]
     pub const fn writes(&self) -> bool {
         matches!(self, Self::Put { .. } | Self::Delete { .. })
     }
 
-    /// Checks what the types do not.
+    /// Checks the length of the key.
     ///
     /// # Errors
-    /// Where the key is empty or too long.
+    /// If the key is empty or too long.
     pub fn check_bounds(&self) -> Result<(), DecodeError> {
         if self.key().is_empty() || self.key().len() > MAX_KEY_BYTES {
             return Err(DecodeError::OutOfBounds("a key has 1 to 1024 bytes"));

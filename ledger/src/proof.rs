@@ -1,12 +1,16 @@
-//! Keeps proofs of the state: what a key held after some block, or that it held nothing, for whoever has the genesis.
+//! State proofs: proof of a key's value or absence after some block. They can be verified offline, with only the
+//! genesis.
 //!
-//! An entry of the [`crate::journal`] says what its key holds and which key is next, so one entry answers for its key
-//! and for all that are not there before the next one; a prefix is answered for by the entries of all its keys, each
-//! leading to the next. Two things make an entry count for a height: what it says began at that height or before, and
-//! it held then or later, for its bit was set in a later root, or the entry that superseded it is younger.
+//! An entry of the state [journal](crate::journal) records its key's value and the next key, so it also proves that no
+//! key lies between the two. A prefix is proven by the entries of all its keys, each linking to the next. An entry is
+//! valid for a height if both of these hold:
 //!
-//! Invariant: every byte is under the state root that a certified header names, or is compared with one that is. Leaves
-//! who signed it to [`Certification`].
+//! - Its value or link dates from that height or earlier.
+//! - It was active at that height or later: either its bit is set under the certified root, or it was superseded only
+//!   after that height.
+//!
+//! Every byte of a proof is covered by the state root of a certified header, or compared with data that is. A
+//! [`Certification`] proves that header.
 
 #[cfg(feature = "store")]
 mod assemble;
@@ -36,107 +40,107 @@ use crate::receipt::{Certification, Certified, Demands, ReceiptFault};
 use crate::shown::in_line;
 use crate::state::{self, StateKey, namespace_prefix, value_hash};
 
-/// The version of state proofs. Receipts have other numbers, so neither passes for the other. Those of version 128 had
-/// every membership block in them, and are not read any more.
+/// The format version of state proofs. It differs from that of receipts, so neither can be mistaken for the other.
+/// Version 128 contained every membership block and is no longer supported.
 pub const PROOF_VERSION: u8 = 129;
 
-/// What is asked of the state.
+/// The key or keys that a state proof covers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Question {
-    /// What does this key hold?
+    /// A single key.
     Key(StateKey),
-    /// Which keys begin so, and what do they hold?
+    /// All keys with a prefix.
     Prefix {
-        /// Where.
+        /// The namespace of the keys.
         namespace: Namespace,
-        /// What they begin with; all where empty.
+        /// The prefix. An empty one matches every key.
         #[serde(with = "serde_bytes")]
         prefix: Vec<u8>,
-        /// Only keys after this one.
+        /// A cursor for paging: only keys that sort after this one are included.
         after: Option<serde_bytes::ByteBuf>,
     },
 }
 
-/// An answer and what shows that it is true.
+/// The result of a [`StateQuery`], with a proof that a majority of the voters certified it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateProof {
-    /// [`PROOF_VERSION`].
+    /// The format version, [`PROOF_VERSION`].
     pub version: u8,
-    /// What was asked.
+    /// The query that this proof answers.
     pub question: Question,
-    /// The answer is of the state after this block.
+    /// The proof describes the state after the block at this height.
     pub height: Height,
-    /// Number of entries of the journal.
+    /// The number of entries in the journal under the certified state root.
     pub size: u64,
-    /// The root over their bits.
+    /// The root of the journal's tree of active bits.
     pub bits: Hash,
-    /// The entries that answer, in order of keys, each with the value of a key that was asked for.
+    /// The journal entries that cover the query, in key order.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_PROOF_ENTRIES>")]
     pub shown: Vec<Shown>,
-    /// What shows the state root.
+    /// The certified header that contains the state root.
     pub certification: Certification,
 }
 
-/// An entry of the journal that held at some height or later.
+/// A journal entry in a state proof, with evidence that it was active at the proof's height or later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shown {
-    /// The entry.
+    /// The entry and its Merkle path.
     pub entry: Place,
-    /// Until when it held.
+    /// Evidence that the entry had not been superseded at the proof's height.
     pub held: Held,
-    /// What stands behind the hash in it, where its key was asked for.
+    /// The value whose hash is in the entry. Present only if the key matches the query.
     pub value: Option<serde_bytes::ByteBuf>,
 }
 
-/// An entry and where it stands in the journal.
+/// A journal entry with its Merkle inclusion proof.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// Its encoding.
+    /// The encoded entry.
     #[serde(with = "serde_bytes")]
     pub entry: Vec<u8>,
-    /// Its index.
+    /// The entry's index in the journal.
     pub index: u64,
-    /// From there to the root over all entries.
+    /// The Merkle path from the entry to the root of the entry tree.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_PATH>")]
     pub path: Vec<Hash>,
 }
 
-/// Until when an entry held.
+/// Evidence of how long a journal entry was active.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Held {
-    /// It does still: the bits of its piece, and their path to the root over all bits.
+    /// The entry is still active under the certified state root.
     Still {
-        /// [`Piece::bits`].
+        /// The active bits of the entry's subtree ([`Subtree::bits`]).
         bits: [u8; 32],
-        /// The path.
+        /// The Merkle path from `bits` to the root of the tree of active bits.
         #[serde(deserialize_with = "codec::at_most::<_, _, MAX_PATH>")]
         path: Vec<Hash>,
     },
-    /// Until this one superseded it.
+    /// The entry was active until this later entry superseded it.
     Until(Place),
 }
 
-/// What a majority of the voters has signed of the state.
+/// The result of verifying a state proof.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProvenState {
-    /// What was asked.
+    /// The query that the proof answers.
     pub question: Question,
-    /// The answer is of the state after this block.
+    /// The result describes the state after the block at this height.
     pub height: Height,
-    /// Every key that was asked for and has a value.
+    /// The existing keys that match the query, with their values, in key order.
     pub entries: Vec<state::Entry>,
-    /// The last key that the answer reaches, where it does not reach to the end of what was asked.
+    /// If more keys match, the last key in `entries`, to be used as the cursor for the next page.
     pub next: Option<Vec<u8>>,
-    /// Who has signed that.
+    /// The certified block and its signers.
     pub certified: Certified,
 }
 
-/// Keys with their values, and the last of them where more follow.
+/// A page of matching entries, and the cursor if more follow.
 type Answer = (Vec<state::Entry>, Option<Vec<u8>>);
 
 impl Question {
-    /// The first key, as the store sorts them, of which something is to be known.
+    /// The inclusive lower bound of the query, encoded like a [`StateKey`].
     fn begins(&self) -> Vec<u8> {
         match self {
             Self::Key(key) => key.as_bytes().to_vec(),
@@ -153,7 +157,7 @@ impl Question {
         }
     }
 
-    /// Whether a key from there on was asked for.
+    /// Whether `key` matches the query. Ignores the `after` cursor.
     fn asks(&self, key: &StateKey) -> bool {
         match self {
             Self::Key(asked) => asked == key,
@@ -165,25 +169,25 @@ impl Question {
 }
 
 impl StateProof {
-    /// The canonical bytes.
+    /// Returns the canonical encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads a proof from its canonical bytes.
+    /// Decodes a proof from its canonical encoding.
     ///
     /// # Errors
-    /// Where they are none, or of a version that this program does not know.
+    /// If the encoding is invalid or its version is unsupported.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let other = "it is of a version of state proofs that this program does not read";
+        let other = "unsupported state proof version";
         codec::decode_version(bytes, MAX_PROOF_BYTES, PROOF_VERSION, other)
     }
 
-    /// What it proves to someone who has block 0 from a source of trust.
+    /// Verifies the proof against a trusted genesis block.
     ///
     /// # Errors
-    /// The first thing in it that is false, or the first demand that it does not meet.
+    /// The first check that fails, or the first requirement of `demands` that is not met.
     pub fn verify(&self, genesis: &Block, demands: &Demands) -> Result<ProvenState, ProofFault> {
         let certified = self.certification.judge(genesis, demands.trust)?;
         if certified.same_state_to < self.height {
@@ -199,7 +203,7 @@ impl StateProof {
         let (answer, next) = self.answer(&shown)?;
         certified.meet(demands)?;
         if let Some(not_before) = demands.not_before {
-            // A new certificate says nothing of how old the state is that it leads to.
+            // A recent certificate can cover an old state, so check the state's age too.
             if certified.executed_by < not_before {
                 let time = certified.executed_by;
                 return Err(ReceiptFault::TooOld { time, not_before }.into());
@@ -226,7 +230,8 @@ impl StateProof {
         proof.root(Entry::leaf(&place.entry)).ok_or(ProofFault::StateRoot)
     }
 
-    /// The entry, where it stands in the journal and held at the height or later.
+    /// Checks that the entry is in the tree with root `entries` and was active at the proof's height or later, and
+    /// decodes it.
     fn expect(&self, shown: &Shown, entries: &Hash) -> Result<Entry, ProofFault> {
         let read = |place: &Place| {
             if self.path_root(place)? != *entries {
@@ -257,7 +262,7 @@ impl StateProof {
         }
     }
 
-    /// What the entries say of what was asked, and where to go on.
+    /// Checks that the entries cover the query without gaps or extras, and returns the result.
     fn answer(&self, shown: &[Entry]) -> Result<Answer, ProofFault> {
         let mut shown = shown.iter().zip(self.shown.iter().map(|shown| &shown.value));
         let (first, value) = shown.next().ok_or(ProofFault::Incomplete)?;
@@ -277,7 +282,7 @@ impl StateProof {
         if next.is_some_and(|next| next.as_bytes() < begin.as_slice()) {
             return Err(ProofFault::Incomplete);
         }
-        // Each one is the key to which the one before has led, so none is left out.
+        // Each key must be the successor of the previous one, so none can be omitted.
         for (entry, value) in shown {
             let asked = next
                 .filter(|next| self.question.asks(next))
@@ -296,7 +301,7 @@ impl StateProof {
         last.map_or(Err(ProofFault::Incomplete), |last| Ok((answer, Some(last))))
     }
 
-    /// The key that followed on the one of `entry`.
+    /// The successor of `entry`'s key. Fails if that link is newer than the proof's height.
     fn next<'e>(&self, entry: &'e Entry) -> Result<Option<&'e StateKey>, ProofFault> {
         if entry.link.since > self.height {
             return Err(ProofFault::Later(entry.link.since));
@@ -355,7 +360,7 @@ impl fmt::Display for ProvenState {
             (asked, entries) => {
                 write!(f, "after block {height}, there were {} {asked}", entries.len())?;
                 if self.next.is_some() {
-                    f.write_str(" up to the last one shown, and more behind it")?;
+                    f.write_str(" in this page, and more follow")?;
                 }
             }
         }

@@ -1,8 +1,8 @@
-//! Keeps receipts: what shows offline, to whoever has the genesis, that a transaction stands in the chain and what came
-//! of it.
+//! Receipts: proof that a transaction is in the chain, and of its outcome. They can be verified offline, with only the
+//! genesis.
 //!
-//! Invariants: every byte is under a signature, or under a hash that is ([`Certification`]). The rules are those of
-//! `certificate` and `rules`, none is new. Leaves clocks, files and words for people to others.
+//! Every byte of a receipt is covered by a signature, directly or through a hash (see [`Certification`]). Verification
+//! applies the same certificate and block validity rules as the nodes do, and uses neither a clock nor I/O.
 
 #[cfg(feature = "store")]
 mod assemble;
@@ -37,63 +37,65 @@ use crate::operation::Version;
 use crate::result::{BlockResults, Outcome, TransactionResult};
 use crate::transaction::SignedTransaction;
 
-/// The version of receipts. Those of version 1 had every membership block in them, and are not read any more.
+/// The format version of receipts. Version 1 contained every membership block and is no longer supported.
 pub const RECEIPT_VERSION: u8 = 2;
 
-/// A transaction, what came of it, and what shows both.
+/// A transaction and its outcome, with a proof of both.
 ///
-/// The results chain binds id, outcome, height and position, so neither the block nor its header is needed: from the
-/// leaf of the result a Merkle path and a few links lead to the quadruple that a header names, from there a path to a
-/// certified header, and from its certificate to the voters.
+/// The results chain commits to the id, outcome, height and position, so the proof needs neither the transaction's
+/// block nor its header. A Merkle path and a few links of the results chain lead from the result to the execution
+/// commitment in a later header. Another Merkle path leads from there to a certified header, whose certificate is
+/// checked against the voters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
-    /// [`RECEIPT_VERSION`].
+    /// The format version, [`RECEIPT_VERSION`].
     pub version: u8,
-    /// Body and signature.
+    /// The encoded transaction, including its signature.
     #[serde(with = "serde_bytes")]
     pub transaction: Vec<u8>,
-    /// What came of it.
+    /// Whether the transaction was applied, or why it failed.
     pub outcome: Outcome,
-    /// Where its result stands among those of its block.
+    /// The Merkle proof of the transaction's result among the results of its block.
     pub place: InclusionProof,
-    /// The results chain up to the block before.
+    /// The head of the results chain after the previous block.
     pub before: Hash,
-    /// The results of the blocks after it, up to the height that the naming header has as executed.
+    /// The results of the following blocks, up to the executed height in the certification's result header.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_RECEIPT_RESULTS>")]
     pub after: Vec<BlockResults>,
-    /// What shows that a majority has signed the header which names that height.
+    /// Proof that a majority certified the header with that execution commitment.
     pub certification: Certification,
 }
 
-/// What a reader demands beyond a true receipt.
+/// A verifier's additional requirements for a valid receipt or state proof.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Demands {
-    /// A block that the reader knows to be in the chain. Keys of voters that left before it prove nothing then.
+    /// The height and hash of a block that the verifier knows to be in the chain. The proof must include it, which
+    /// protects against the keys of voters that were removed earlier.
     pub trust: Option<(Height, Hash)>,
-    /// The certified header must not be older.
+    /// The earliest acceptable time of the certified header.
     pub not_before: Option<TimeMs>,
 }
 
 impl Receipt {
-    /// The canonical bytes.
+    /// Returns the canonical encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads a receipt from its canonical bytes.
+    /// Decodes a receipt from its canonical encoding.
     ///
     /// # Errors
-    /// Where they are none, or of a version that this program does not know.
+    /// If the encoding is invalid or its version is unsupported.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let other = "it is of a version of receipts that this program does not read";
+        let other = "unsupported receipt version";
         codec::decode_version(bytes, MAX_RECEIPT_BYTES, RECEIPT_VERSION, other)
     }
 
-    /// What the receipt proves to someone who has block 0 from a source of trust.
+    /// Verifies the receipt against a trusted genesis block.
     ///
     /// # Errors
-    /// The first thing in it that is false, or the first demand that it does not meet.
+    /// The first check that fails, or the first requirement of `demands` that is not met.
     pub fn verify(&self, genesis: &Block, demands: &Demands) -> Result<Proven, ReceiptFault> {
         let transaction = SignedTransaction::decode(self.transaction.as_slice()).map_err(ReceiptFault::Transaction)?;
         if transaction.body().network != genesis.header().network {
@@ -111,7 +113,7 @@ impl Receipt {
         })
     }
 
-    /// Where the transaction stands if `executed` is true: the results chain says it, link by link.
+    /// Checks that the result leads to `executed.results_chain`, and derives the transaction's height and position.
     fn locate(&self, id: TransactionId, executed: &Executed) -> Result<Version, ReceiptFault> {
         let result = TransactionResult {
             id,

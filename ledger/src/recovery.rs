@@ -1,8 +1,8 @@
-//! Keeps how a network goes on that has lost its quorum for good: what its organisations sign, and how it is told.
+//! Forced recovery after a permanent loss of quorum: the request that organisations sign, and its record in the chain.
 //!
-//! Invariants: a request names the one block on which it serves, and no request for a change can stand in its place
-//! (its hash has a context of its own). The block that carries it is the scar: nobody was elected for it, and what a
-//! certificate above it proves rests on the organisations' word. Leaves when it is valid to `rules`.
+//! A request identifies the one block that it can extend. It has its own hash context, so an approval of an ordinary
+//! membership change cannot be reused for it. The recovery block stays visible in the chain. Its proposer was not
+//! elected, so later certificates rest on the organisations' approvals.
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, TimeMs};
@@ -13,50 +13,51 @@ use crate::block::{Block, Items};
 use crate::codec;
 use crate::membership::{Membership, MembershipRecord};
 
-/// How far the term of a recovery lies above the one before, at least: more elections than those who were left behind
-/// will ever hold, so that nothing they write can be taken for a block of this chain.
+/// The minimum increase in term at a forced recovery. It exceeds the number of elections that the excluded nodes could
+/// ever hold, so none of their blocks can be mistaken for one of the recovered chain.
 pub const RECOVERY_LEAP: u64 = 1 << 24;
 
-/// What administrators sign to have one survivor decide alone.
+/// A request to make one surviving node the only voter, which the organisations' administrators sign.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryRequest {
-    /// The network.
+    /// The network that the request is for.
     pub network: NetworkId,
-    /// Checked against the time of the recovery's block.
+    /// The recovery block's time must be earlier than this.
     pub expires_at: TimeMs,
-    /// The last block of the survivor. What others had above it is lost.
+    /// The survivor's last block. Any later blocks on other nodes are lost.
     pub tip: BlockId,
-    /// Up to here a majority is known to have had the same chain; zero where no certificate says so.
+    /// The height of the survivor's newest certificate, or zero if it has none. A majority had the same chain up to
+    /// here.
     pub certified: Height,
-    /// Height of the membership block in force at the tip.
+    /// The height of the membership block in force at `tip`.
     pub expected_height: Height,
-    /// Hash of that block.
+    /// The hash of that membership block.
     pub expected_hash: Hash,
-    /// Who decides alone from then on.
+    /// The node that becomes the only voter.
     pub survivor: Slot,
-    /// Who gets its chain, without a vote; all others leave.
+    /// The nodes that remain as learners. All others are removed.
     pub learners: Vec<Slot>,
 }
 
 impl RecoveryRequest {
-    /// What is signed.
+    /// The hash that administrators sign.
     #[must_use]
     pub fn hash(&self) -> Hash {
         Hash::of(Context::RecoveryRequest, &[&codec::encode(self)])
     }
 }
 
-/// A request with its signatures.
+/// A recovery request with the organisations' approvals.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedRecovery {
-    /// What is asked for.
+    /// The requested recovery.
     pub request: RecoveryRequest,
-    /// (organisation, its administrator's signature), sorted by name, unique.
+    /// Each approving organisation's name and its administrator's signature, sorted by name and unique.
     pub approvals: Vec<(String, Signature)>,
 }
 
 impl Block {
-    /// The membership and the request of a recovery.
+    /// The new membership and the request, if this is a forced recovery block.
     #[must_use]
     pub fn recovery(&self) -> Option<(&Membership, &SignedRecovery)> {
         match &self.body().items {
@@ -69,23 +70,23 @@ impl Block {
     }
 }
 
-/// A recovery that stands in a chain, as it is told.
+/// A summary of a forced recovery in the chain, for reports to users.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// Its block: the chain goes on from the one below.
+    /// The height of the recovery block. Its parent was the survivor's tip.
     pub height: Height,
-    /// When.
+    /// The time of the recovery block.
     pub time: TimeMs,
-    /// From whose copy.
+    /// The name of the node whose chain was continued.
     pub survivor: String,
-    /// Who decided it.
+    /// The organisations that approved the recovery.
     pub organisations: Vec<String>,
-    /// Up to here a majority had the same chain; what was committed above may be missing.
+    /// A majority had the same chain up to this height. Blocks committed above it may have been lost.
     pub certified: Height,
 }
 
 impl Recovered {
-    /// What `block` says, where it is a recovery.
+    /// Summarises `block`, if it is a forced recovery block.
     #[must_use]
     pub fn of(block: &Block) -> Option<Self> {
         let (membership, signed) = block.recovery()?;

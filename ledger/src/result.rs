@@ -1,6 +1,7 @@
-//! Keeps what came of a transaction: applied, or failed with a reason. Both stand in the chain for good.
+//! Transaction results, and the hash chain that commits to them.
 //!
-//! Invariant: a result is a function of the chain up to its block, the same on every node.
+//! A transaction in a block is either applied or fails with a reason, and stays in the chain in both cases. Its result
+//! depends only on the chain up to its block, so every node computes the same one.
 
 use std::fmt;
 
@@ -11,12 +12,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec;
 
-/// What came of one transaction.
+/// The outcome of executing a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// Every operation took effect.
     Applied,
-    /// None did.
+    /// No operation took effect.
     Failed(Reason),
 }
 
@@ -25,20 +26,20 @@ pub enum Outcome {
 pub enum Reason {
     /// The block's time had reached `expires_at`.
     Expired,
-    /// The same id stands earlier in the chain.
+    /// A transaction with the same id appears earlier in the chain.
     Duplicate,
     /// `expires_at` is more than the network's `max_lifetime` after the block's time.
     ExpiryTooFar,
-    /// The sender is no member.
+    /// The sender is not a member.
     UnknownMember,
-    /// The sender may not write there, or there is no such namespace.
+    /// The sender may not write to the namespace, or the namespace does not exist.
     NotPermitted {
-        /// Index of the operation.
+        /// The zero-based index of the operation that failed.
         operation: u32,
     },
-    /// A `require` did not hold.
+    /// The condition of a `require` operation did not hold.
     RequirementFailed {
-        /// Index of the operation.
+        /// The zero-based index of the operation that failed.
         operation: u32,
     },
 }
@@ -57,8 +58,8 @@ impl Reason {
         }
     }
 
-    /// Whether this is all that ever becomes of the transaction. A leader may put one into a block again after it was
-    /// applied: that occurrence fails for one of the other reasons, and says nothing of the first.
+    /// Whether this failure is the transaction's definitive outcome. A leader may include a transaction again after it
+    /// was applied. That occurrence fails as expired or duplicate, which says nothing about the first one.
     #[must_use]
     pub const fn is_last_word(self) -> bool {
         !matches!(self, Self::Expired | Self::Duplicate)
@@ -68,14 +69,14 @@ impl Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Expired => f.write_str("it had expired when its block was made"),
-            Self::Duplicate => f.write_str("the same transaction stands earlier in the chain"),
+            Self::Expired => f.write_str("it had expired when its block was built"),
+            Self::Duplicate => f.write_str("the same transaction appears earlier in the chain"),
             Self::ExpiryTooFar => f.write_str("its expiry was further ahead than the network allows"),
             Self::UnknownMember => f.write_str("its sender is not a member of the network"),
             Self::NotPermitted { operation } => {
                 write!(
                     f,
-                    "operation {operation}: the sender may not write in this namespace, or there is none"
+                    "operation {operation}: the sender may not write in this namespace, or it does not exist"
                 )
             }
             Self::RequirementFailed { operation } => {
@@ -85,34 +86,34 @@ impl fmt::Display for Reason {
     }
 }
 
-/// A result as `results_root` commits to it.
+/// A transaction's id and outcome, as committed to by the results chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransactionResult {
-    /// Whose.
+    /// The transaction's id.
     pub id: TransactionId,
-    /// What.
+    /// Whether the transaction was applied, or why it failed.
     pub outcome: Outcome,
 }
 
 impl TransactionResult {
-    /// Its leaf under `results_root`.
+    /// The result's leaf in the Merkle tree of its block's results.
     #[must_use]
     pub fn leaf(&self) -> Hash {
         Hash::of(Context::ResultLeaf, &[&codec::encode_sized(self, 40)])
     }
 }
 
-/// The results of one block, as the results chain takes them in.
+/// The summary of one block's results that enters the results chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockResults {
-    /// How many; 0 for a block without transactions.
+    /// The number of results, which is 0 for a block without transactions.
     pub count: u64,
-    /// Merkle root over their leaves.
+    /// The Merkle root of the results.
     pub root: Hash,
 }
 
 impl BlockResults {
-    /// Of a block whose results have these leaves.
+    /// Summarises a block's results from their Merkle leaves.
     #[must_use]
     pub fn of(leaves: &[Hash]) -> Self {
         Self {
@@ -121,7 +122,7 @@ impl BlockResults {
         }
     }
 
-    /// The link that follows on `previous`: the hash of it, the count (8 bytes, little-endian) and the root.
+    /// Extends the results chain by hashing `previous`, the count (8 bytes, little-endian) and the root.
     #[must_use]
     pub fn link(&self, previous: &Hash) -> Hash {
         let count = self.count.to_le_bytes();
@@ -132,7 +133,7 @@ impl BlockResults {
     }
 }
 
-/// The next link of the results chain, after the block with these results. Before block 0 stands [`Hash::ZERO`].
+/// Extends the results chain with one block's results. For the genesis block, `previous` is [`Hash::ZERO`].
 #[must_use]
 pub fn results_chain(previous: &Hash, results: &[TransactionResult]) -> Hash {
     let leaves: Vec<Hash> = results.iter().map(TransactionResult::leaf).collect();

@@ -1,9 +1,8 @@
-//! Keeps the rules by which a block may follow on another: what a follower checks before it accepts a block.
+//! Block validity rules, which a follower checks before it accepts a block.
 //!
-//! Invariants: a [`ChainTip`] stands only on blocks that passed; the rules see the chain and nothing else (no clock,
-//! no state), so every node and auditor gives the same verdict. The exceptions of block 0 are in
-//! [`ChainTip::genesis`] and nowhere else. Leaves the senders' signatures to [`signatures`], what transactions do to
-//! `execute`.
+//! A [`ChainTip`] represents a valid chain and checks whether a block may extend it. The rules depend only on the
+//! chain, not on a clock or the state, so all nodes and auditors reach the same result. All special cases for block 0
+//! are in [`ChainTip::genesis`]. Transaction signatures are checked separately, by [`signatures`].
 
 mod change;
 mod fault;
@@ -30,22 +29,22 @@ use crate::limits::{MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS};
 use crate::membership::{Membership, MembershipRecord};
 use crate::vote::{EngineId, SignatureEntry, VoteStatement};
 
-/// The membership block in force, with what later blocks refer to.
+/// The membership block in force, reduced to what is needed to validate later blocks.
 #[derive(Debug)]
 struct InForce {
     height: Height,
     hash: Hash,
     membership: Arc<Membership>,
-    /// What is to follow, where the block is a Joint one.
+    /// The change in progress, if this is a `Joint` block.
     asked: Option<Asked>,
-    /// Whether somebody leads in the block's term: not after genesis, nor after a recovery.
+    /// Whether the block's term has an elected leader. False for the genesis block and for a forced recovery.
     led: bool,
 }
 
-/// A change under way.
+/// A membership change whose `Final` block is still to come.
 #[derive(Debug)]
 struct Asked {
-    /// Hash of the request.
+    /// The hash of the change request.
     request: Hash,
     membership: Arc<Membership>,
 }
@@ -72,25 +71,25 @@ impl InForce {
     }
 }
 
-/// The end of a chain, as the next block is judged against it. Cheap to clone.
+/// The last block of a valid chain, with the context needed to validate the next block. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ChainTip {
     header: Header,
     hash: Hash,
-    /// Over the hashes of blocks 0 to the tip itself, as [`chain_leaf`] makes leaves of them.
+    /// The Merkle frontier over the [`chain_leaf`] of every block up to and including the tip.
     frontier: Frontier,
     in_force: Arc<InForce>,
 }
 
-/// The earlier blocks of a chain, for the one rule that reaches behind the tip: a certificate must be of an ancestor.
+/// Access to a chain's earlier blocks. Only one rule needs it: a block's certificate must be for an ancestor.
 pub trait Ancestors {
-    /// Hash and header of the block at `height` of this chain.
+    /// The hash and header of this chain's block at `height`, if available.
     fn header(&self, height: Height) -> Option<(Hash, Header)>;
-    /// The membership that the membership block at `height` of this chain carries.
+    /// The membership in this chain's membership block at `height`, if available.
     fn membership(&self, height: Height) -> Option<Arc<Membership>>;
 }
 
-/// For a block whose certificate, if it has one, is of its parent.
+/// An empty [`Ancestors`], which suffices if a block has no certificate or certifies its parent.
 pub struct NoAncestors;
 
 impl Ancestors for NoAncestors {
@@ -103,32 +102,32 @@ impl Ancestors for NoAncestors {
     }
 }
 
-/// The leaf of a block under `chain_root`.
+/// The Merkle leaf of a block in the tree under `chain_root`.
 #[must_use]
 pub fn chain_leaf(hash: &Hash) -> Hash {
     merkle::leaf(Context::ChainLeaf, hash.as_bytes())
 }
 
-/// The `chain_root` of the block that follows on the blocks in `frontier`.
+/// The `chain_root` of the block that follows the blocks in `frontier`.
 #[must_use]
 pub fn chain_root(frontier: &Frontier) -> Hash {
     merkle::bind(Context::ChainRoot, frontier.count(), frontier.root())
 }
 
-/// Signs `header` and joins it with its body.
+/// Signs `header` and combines it with `body` into a block.
 ///
 /// # Errors
-/// [`BlockError`] where `header` does not name `body`.
+/// [`BlockError`] if `body` does not match `header`.
 pub fn seal(header: Header, body: Body, key: &SecretKey) -> Result<Block, BlockError> {
     let signature = key.sign(&header.hash());
     Block::new(header, Some(signature), body)
 }
 
 impl ChainTip {
-    /// Begins a chain. Whether block 0 is that of the right network (its hash) is for the caller to say.
+    /// Validates a genesis block and starts a chain. The caller must check that it is the expected network's block.
     ///
     /// # Errors
-    /// The first rule of block 0 that it breaks.
+    /// The first rule that the block breaks.
     pub fn genesis(block: &Block) -> Result<Self, Fault> {
         let header = block.header();
         let Items::Membership(record) = &block.body().items else {
@@ -173,11 +172,11 @@ impl ChainTip {
         })
     }
 
-    /// The end of a chain that was checked before: the tip's header and hash, the frontier over the [`chain_leaf`]s of
-    /// blocks 0 to the tip itself, and the block at the height that `header.membership` names.
+    /// Rebuilds the tip of an already validated chain. `frontier` must cover all blocks up to and including the tip,
+    /// and `in_force` must be the block at height `header.membership`.
     ///
     /// # Errors
-    /// Where the parts do not belong together.
+    /// If the arguments are inconsistent.
     pub fn restore(header: Header, hash: Hash, frontier: Frontier, in_force: &Block) -> Result<Self, Fault> {
         if in_force.header().height != header.membership {
             return Err(Fault::NoMembership(header.membership));
@@ -193,7 +192,7 @@ impl ChainTip {
         })
     }
 
-    /// Height, term and hash.
+    /// The last block's height, term and hash.
     #[must_use]
     pub fn id(&self) -> BlockId {
         BlockId {
@@ -209,13 +208,13 @@ impl ChainTip {
         &self.header
     }
 
-    /// The network.
+    /// The network that the chain belongs to.
     #[must_use]
     pub const fn network(&self) -> NetworkId {
         self.header.network
     }
 
-    /// Over the [`chain_leaf`]s of blocks 0 to the tip itself.
+    /// The Merkle frontier over the [`chain_leaf`] of every block up to and including the tip.
     #[must_use]
     pub const fn frontier(&self) -> &Frontier {
         &self.frontier
@@ -233,7 +232,7 @@ impl ChainTip {
         self.in_force.height
     }
 
-    /// The header of the next block, as its proposer makes it. `body` decides the kind.
+    /// Builds the header of the next block for a proposer. The block's kind follows from `body`.
     #[must_use]
     pub fn next(&self, term: Term, time: TimeMs, proposer: Slot, executed: Executed, body: &Body) -> Header {
         let height = self.header.height.next();
@@ -256,37 +255,38 @@ impl ChainTip {
         }
     }
 
-    /// Whether `block` may follow, but for the signatures of its transactions ([`signatures::check`]). A certificate
-    /// in it can be judged only by [`Self::check_among`].
+    /// Validates `block` as the next block and returns the new tip. Transaction signatures are left to
+    /// [`signatures::check`]. If the block may certify a block older than its parent, use
+    /// [`Self::check_with_ancestors`].
     ///
     /// # Errors
-    /// The first rule that it breaks.
+    /// The first rule that the block breaks.
     pub fn check(&self, block: &Block) -> Result<Self, Fault> {
         self.check_among(block, &NoAncestors)
     }
 
-    /// As [`Self::check`], with the earlier blocks at hand.
+    /// Like [`Self::check`], with access to earlier blocks for validating a certificate.
     ///
     /// # Errors
-    /// The first rule that it breaks.
+    /// The first rule that the block breaks.
     pub fn check_among(&self, block: &Block, ancestors: &dyn Ancestors) -> Result<Self, Fault> {
         self.check_with(block, Some(ancestors))
     }
 
-    /// As [`Self::check_among`], for a block that was judged so before it was stored: the earlier block of which it
-    /// carries a certificate need not be at hand again.
+    /// Like [`Self::check`], but does not verify certificates, so it needs no earlier blocks. Use it for a block that
+    /// was fully validated before it was stored.
     ///
     /// # Errors
-    /// The first rule that it breaks.
+    /// The first rule that the block breaks.
     pub fn check_stored(&self, block: &Block) -> Result<Self, Fault> {
         self.check_with(block, None)
     }
 
-    /// As [`Self::check_among`], but for the proposer's signature: for who verifies many of these at once
-    /// ([`ProposerClaims`]), under the membership in force here.
+    /// Like [`Self::check_with_ancestors`], but skips the proposer's signature. The caller must verify that under this
+    /// tip's membership, typically in a batch with [`ProposerSignatures`].
     ///
     /// # Errors
-    /// The first rule that it breaks.
+    /// The first rule that the block breaks.
     pub fn check_signed(&self, block: &Block, ancestors: &dyn Ancestors) -> Result<Self, Fault> {
         self.judge(block, Some(ancestors))?;
         self.extend(block)
@@ -298,7 +298,7 @@ impl ChainTip {
         self.extend(block)
     }
 
-    /// All rules but that of the proposer's signature.
+    /// Checks every rule except the proposer's signature.
     fn judge(&self, block: &Block, ancestors: Option<&dyn Ancestors>) -> Result<(), Fault> {
         let header = block.header();
         self.check_place(header)?;
@@ -360,7 +360,8 @@ impl ChainTip {
         Ok(())
     }
 
-    /// A term begins with an opening block and stays with its proposer; that of a recovery has no other block.
+    /// A term starts with an opening block, and all its blocks have the same proposer. The term of a forced recovery
+    /// contains only the recovery block.
     fn check_term(&self, header: &Header, recovers: bool) -> Result<(), Fault> {
         let parent = &self.header;
         if header.term < parent.term {
@@ -442,10 +443,10 @@ impl ChainTip {
         certificate::judge(certificate, &header, &membership).map_err(Fault::Certificate)
     }
 
-    /// The chain with `block` at its end, unchecked: for a block that was made here or checked before.
+    /// Returns the tip after `block` without validating it, for a block that was built locally or validated earlier.
     ///
     /// # Errors
-    /// Where a membership block carries no membership.
+    /// If a membership block contains no membership record.
     pub fn extend(&self, block: &Block) -> Result<Self, Fault> {
         let in_force = if block.header().kind == Kind::Membership {
             Arc::new(InForce::of(block)?)

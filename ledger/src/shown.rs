@@ -1,17 +1,18 @@
-//! Keeps how bytes that users have chosen look in a text for people: keys and values.
+//! Safe display of user-supplied keys and values in text output.
 //!
-//! Invariant: they stay where they are put. Whatever moves the cursor, ends the line or turns the direction of writing
-//! is escaped, for what stands behind it would look like words of ours. Leaves forms for programs to others.
+//! Control characters, line breaks and bidirectional overrides are escaped, because they would let a value imitate the
+//! program's own output. Bytes that are not UTF-8 are printed as hex with the prefix `hex:`.
 
 use std::fmt::Write;
 
-/// In a line with other words: text, or hex with a mark.
+/// Formats bytes for display within a line of other text.
 #[must_use]
 pub fn in_line(bytes: &[u8]) -> String {
     shown(bytes, is_escaped)
 }
 
-/// The same where nothing but these bytes is shown: they may have lines of their own.
+/// Like [`escape_inline`], for bytes that are printed on their own. Newlines and tabs are preserved unless other
+/// characters need escaping.
 #[must_use]
 pub fn alone(bytes: &[u8]) -> String {
     shown(bytes, |letter| is_escaped(letter) && letter != '\n' && letter != '\t')

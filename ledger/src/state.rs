@@ -1,7 +1,7 @@
-//! Keeps the words for the world state: keys, stored values, and the element that stands for each under the digest.
+//! The keys and values of the state, and their encoding in the state digest.
 //!
-//! Invariant: the state digest is the lattice sum of [`Digesting::element`] over all keys with a value, of no other.
-//! Leaves changing it to `execute`, and storing it to `store`.
+//! The state digest is derived from the homomorphic sum (LtHash) of [`DigestMode::element`] over exactly the keys that
+//! exist.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -16,12 +16,12 @@ use crate::limits::{MAX_KEY_BYTES, MAX_NAMESPACE_BYTES};
 use crate::operation::{Namespace, Version};
 use crate::shown;
 
-/// A namespace and a key in it, as the store sorts them: length of the namespace (1 byte), namespace, key.
+/// A namespace and a key, encoded in the store's sort order: the namespace's length (1 byte), the namespace, the key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StateKey(Vec<u8>);
 
 impl StateKey {
-    /// Joins the parts. `key` is 1 to 1024 bytes where it comes from an operation.
+    /// Combines a namespace and a key. Does not check that the key is 1 to 1024 bytes long.
     #[must_use]
     pub fn new(namespace: &Namespace, key: &[u8]) -> Self {
         let mut bytes = namespace_prefix(namespace);
@@ -29,10 +29,10 @@ impl StateKey {
         Self(bytes)
     }
 
-    /// Reads the bytes of [`Self::as_bytes`].
+    /// Parses the output of [`Self::as_bytes`].
     ///
     /// # Errors
-    /// Where they are no namespace and key.
+    /// If the namespace or the key is invalid.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
         let (namespace, key) = split_namespace(bytes)?;
         Namespace::new(namespace)?;
@@ -48,13 +48,13 @@ impl StateKey {
         split_namespace(&self.0).map_or("", |(namespace, _)| namespace)
     }
 
-    /// The key in it.
+    /// The key without its namespace.
     #[must_use]
     pub fn key(&self) -> &[u8] {
         split_namespace(&self.0).map_or(&[], |(_, key)| key)
     }
 
-    /// The joined bytes.
+    /// The encoded namespace and key.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
@@ -80,7 +80,7 @@ impl<'de> Deserialize<'de> for StateKey {
     }
 }
 
-/// As messages name it: `namespace/key`, the key escaped where it is not printable.
+/// Formats as `namespace/key`, escaping the key if it is not printable.
 impl fmt::Display for StateKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.namespace(), shown::in_line(self.key()))
@@ -93,7 +93,7 @@ impl fmt::Debug for StateKey {
     }
 }
 
-/// Length of the namespace (1 byte), then the namespace: what all its keys begin with.
+/// The prefix shared by all [`StateKey`]s of a namespace: its length (1 byte), then its name.
 #[must_use]
 pub fn namespace_prefix(namespace: &Namespace) -> Vec<u8> {
     let name = namespace.as_str().as_bytes();
@@ -103,7 +103,7 @@ pub fn namespace_prefix(namespace: &Namespace) -> Vec<u8> {
     bytes
 }
 
-/// Takes a namespace, behind its length, off the front of `bytes`.
+/// Splits a length-prefixed namespace off the front of `bytes`.
 pub(crate) fn split_namespace(bytes: &[u8]) -> Result<(&str, &[u8]), DecodeError> {
     let (length, rest) = bytes.split_first().ok_or(DecodeError::Malformed)?;
     let length = usize::from(*length);
@@ -115,28 +115,28 @@ pub(crate) fn split_namespace(bytes: &[u8]) -> Result<(&str, &[u8]), DecodeError
     Ok((namespace, rest))
 }
 
-/// A value and the transaction that wrote it.
+/// A value and its version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredValue {
-    /// Who wrote it.
+    /// The position of the transaction that wrote the value.
     pub version: Version,
-    /// Any bytes, also none.
+    /// The value, which may be empty.
     #[serde(with = "serde_bytes")]
     pub value: Vec<u8>,
 }
 
-/// A stored value that is not owned.
+/// A borrowed [`StoredValue`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct StoredRef<'v> {
-    /// Who wrote it.
+    /// The position of the transaction that wrote the value.
     pub version: Version,
-    /// Any bytes, also none.
+    /// The value, which may be empty.
     #[serde(with = "serde_bytes")]
     pub value: &'v [u8],
 }
 
 impl StoredValue {
-    /// Borrows it.
+    /// Borrows the value as a [`StoredRef`].
     #[must_use]
     pub fn as_ref(&self) -> StoredRef<'_> {
         StoredRef {
@@ -146,43 +146,45 @@ impl StoredValue {
     }
 }
 
-/// A key with its value, as reads answer it.
+/// A key with its value and version, as returned by reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The key in its namespace.
+    /// The key, without its namespace.
     pub key: Vec<u8>,
-    /// Its value.
+    /// The key's value.
     pub value: Vec<u8>,
-    /// Who wrote it.
+    /// The position of the transaction that wrote the value.
     pub version: Version,
 }
 
-/// The hash of a value, as the state journal has it.
+/// The hash of a value, as recorded in the state journal.
 #[must_use]
 pub fn value_hash(value: &[u8]) -> Hash {
     Hash::of(Context::StateValue, &[value])
 }
 
-/// What stands in for a value under the state digest. A network keeps the way that it was founded with.
+/// Whether values or their hashes enter the state digest. This is fixed by the network's format version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Digesting {
-    /// The value itself, in format 1: to overwrite it, a node must read it.
+    /// Format 1: the digest covers the value itself, so a node must read the old value to overwrite it.
     Values,
-    /// [`value_hash`], from format 2 on. Where the journal is kept, execution finds that there, and reads no value.
+    /// Format 2 and later: the digest covers the [`value_hash`]. With a state journal, execution reads the old hash
+    /// from there and never loads the old value.
     Hashes,
 }
 
-/// All that execution knows of what a key holds.
+/// A key's value before a block, reduced to what execution needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
-    /// Who wrote it.
+    /// The position of the transaction that wrote the value.
     pub version: Version,
-    /// [`Digesting::stand_in`] of the value.
+    /// The value or its hash, as returned by [`DigestMode::stand_in`].
     pub stand_in: Vec<u8>,
 }
 
 impl Digesting {
-    /// What stands in for a value. Two values are equal where that is.
+    /// The bytes that represent a value in the digest: the value itself or its hash. Values are equal if these bytes
+    /// are.
     #[must_use]
     pub fn stand_in<'v>(self, value: impl Into<Cow<'v, [u8]>>) -> Cow<'v, [u8]> {
         match self {
@@ -191,7 +193,7 @@ impl Digesting {
         }
     }
 
-    /// A stored value as execution knows it.
+    /// Converts a stored value into the form that execution reads.
     #[must_use]
     pub fn held(self, stored: StoredValue) -> Held {
         Held {
@@ -200,7 +202,8 @@ impl Digesting {
         }
     }
 
-    /// A key and its value under the state digest: the encoding of (namespace, key, stand-in, version).
+    /// The element that a key contributes to the state digest: the encoding of (namespace, key, value or hash,
+    /// version).
     #[must_use]
     pub fn element(self, key: &StateKey, stored: StoredRef<'_>) -> Vec<u8> {
         element(key, &self.stand_in(stored.value), stored.version)
@@ -208,7 +211,7 @@ impl Digesting {
 }
 
 impl Held {
-    /// [`Digesting::element`] of the value itself.
+    /// The same bytes that [`DigestMode::element`] returns for the original value.
     #[must_use]
     pub fn element(&self, key: &StateKey) -> Vec<u8> {
         element(key, &self.stand_in, self.version)

@@ -1,8 +1,8 @@
-//! Keeps transactions on their way: bytes -> [`SignedTransaction`] -> [`VerifiedTransaction`].
+//! Transactions and their stages of validation: bytes -> [`SignedTransaction`] -> [`VerifiedTransaction`].
 //!
-//! Invariants: bytes are encoded once, and hashed when they come and never again: for the id, which the signature is
-//! over, and for the leaf, which covers the signature as well. Only verification makes a [`VerifiedTransaction`], and
-//! only that enters a pool or an own block.
+//! A transaction caches its encoding and two hashes: the id, which covers the body and is what the sender signs, and
+//! the Merkle leaf, which also covers the signature. A [`VerifiedTransaction`] can only be created by verifying the
+//! signature, and is required to enter the mempool or a locally built block.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::codec::{self, DecodeError};
 use crate::limits::{MAX_MEMO_BYTES, MAX_OPERATIONS, MAX_TRANSACTION_BYTES};
 use crate::operation::Operation;
 
-/// The only version of transactions so far.
+/// The format version of transactions.
 pub const TRANSACTION_VERSION: u8 = 1;
 /// Length of a signature at the end of a signed transaction.
 const SIGNATURE_BYTES: usize = 64;
@@ -25,20 +25,20 @@ const SIGNATURE_BYTES: usize = 64;
 /// What a client signs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransactionBody {
-    /// [`TRANSACTION_VERSION`].
+    /// The format version, [`TRANSACTION_VERSION`].
     pub version: u8,
-    /// The network that it is for; worthless in any other.
+    /// The network that the transaction is for. It is invalid in any other.
     pub network: NetworkId,
-    /// Who signs.
+    /// The public key of the member that signs the transaction.
     pub sender: PublicKey,
-    /// Random, so that equal wishes are different transactions.
+    /// A random value that gives otherwise identical transactions different ids.
     pub nonce: [u8; 16],
-    /// Never executed in a block of this time or later.
+    /// The transaction fails as expired in any block with this time or a later one.
     pub expires_at: TimeMs,
-    /// What to do, all or nothing, in order.
+    /// The operations, which are applied in order and atomically.
     #[serde(deserialize_with = "operations")]
     pub operations: Vec<Operation>,
-    /// For the sender's own use; at most 1024 bytes.
+    /// Up to 1024 bytes for the sender's own use.
     #[serde(with = "serde_bytes")]
     pub memo: Vec<u8>,
 }
@@ -62,7 +62,7 @@ impl TransactionBody {
     }
 }
 
-/// A transaction as it travels: body and signature, well-formed, not yet verified. Cheap to clone.
+/// A well-formed transaction whose signature has not been verified. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedTransaction(Arc<Parts>);
 
@@ -79,7 +79,7 @@ impl SignedTransaction {
     /// Signs `body`.
     ///
     /// # Errors
-    /// Where the body is out of bounds or too long.
+    /// If the body or one of its fields exceeds a limit.
     pub fn sign(body: TransactionBody, key: &SecretKey) -> Result<Self, DecodeError> {
         body.check_bounds()?;
         let mut bytes = codec::encode(&body);
@@ -101,10 +101,10 @@ impl SignedTransaction {
         })))
     }
 
-    /// Reads a signed transaction from its bytes: the canonical body, then 64 bytes of signature.
+    /// Decodes a signed transaction: the canonical body followed by a 64-byte signature. Does not verify the signature.
     ///
     /// # Errors
-    /// [`DecodeError`]; the signature is not looked at yet.
+    /// [`DecodeError`] if the encoding is invalid or exceeds a limit.
     pub fn decode(bytes: impl Into<Vec<u8>>) -> Result<Self, DecodeError> {
         let bytes: Vec<u8> = bytes.into();
         if bytes.len() > MAX_TRANSACTION_BYTES {
@@ -128,35 +128,35 @@ impl SignedTransaction {
         })))
     }
 
-    /// Whom the bytes of a transaction name as their sender: a claim, which costs no more than looking. None where they
-    /// are too short for one.
+    /// Reads the sender from an encoded transaction cheaply, without decoding or verifying the rest. Returns `None` if
+    /// the bytes are too short.
     #[must_use]
     pub fn claimed_sender(bytes: &[u8]) -> Option<PublicKey> {
-        // As the body begins.
+        // These are the first three fields of the body.
         let (head, _) = postcard::take_from_bytes::<(u8, NetworkId, PublicKey)>(bytes).ok()?;
         Some(head.2)
     }
 
-    /// The id that bytes have if they are a transaction. None where they are too short for one.
+    /// Computes the id of an encoded transaction without decoding it. Returns `None` if the bytes are too short.
     #[must_use]
     pub fn id_of(bytes: &[u8]) -> Option<TransactionId> {
         let (body, _) = bytes.split_last_chunk::<SIGNATURE_BYTES>()?;
         Some(TransactionId(Hash::of(Context::Transaction, &[body])))
     }
 
-    /// Hash of the body's bytes.
+    /// The transaction's id, which is the hash of its encoded body.
     #[must_use]
     pub fn id(&self) -> TransactionId {
         self.0.id
     }
 
-    /// Its leaf in the Merkle tree of a block.
+    /// The transaction's leaf in a block's Merkle tree.
     #[must_use]
     pub fn leaf(&self) -> Hash {
         self.0.leaf
     }
 
-    /// What was signed.
+    /// The body that the sender signed.
     #[must_use]
     pub fn body(&self) -> &TransactionBody {
         &self.0.body
@@ -168,13 +168,13 @@ impl SignedTransaction {
         &self.0.signature
     }
 
-    /// Body and signature as received or made.
+    /// The encoded body followed by the signature.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.0.bytes
     }
 
-    /// What there is to verify.
+    /// The key, hash and signature to verify, for use in a batch.
     #[must_use]
     pub fn signed_hash(&self) -> SignedHash {
         SignedHash {
@@ -187,7 +187,7 @@ impl SignedTransaction {
     /// Verifies the signature.
     ///
     /// # Errors
-    /// Gives the transaction back where the signature is not the sender's.
+    /// Returns the transaction if the signature is not the sender's.
     pub fn verify(self) -> Result<VerifiedTransaction, Self> {
         let SignedHash { key, hash, signature } = self.signed_hash();
         if signature::verify(&key, &hash, &signature) {
@@ -202,12 +202,13 @@ fn leaf_of(signed: &[u8]) -> Hash {
     merkle::leaf(Context::TransactionLeaf, signed)
 }
 
-/// A transaction whose signature is known to be its sender's.
+/// A transaction whose signature has been verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedTransaction(SignedTransaction);
 
 impl VerifiedTransaction {
-    /// Verifies many at once: much cheaper than one by one, with the same verdict for each.
+    /// Verifies transactions in a batch. This is much faster than verifying each separately, and gives the same
+    /// results.
     #[must_use]
     pub fn verify_all(transactions: Vec<SignedTransaction>) -> Vec<Result<Self, SignedTransaction>> {
         let hashes: Vec<SignedHash> = transactions.iter().map(SignedTransaction::signed_hash).collect();
@@ -218,7 +219,7 @@ impl VerifiedTransaction {
         transactions.into_iter().zip(verdicts).map(judge).collect()
     }
 
-    /// The transaction itself.
+    /// The underlying signed transaction.
     #[must_use]
     pub const fn transaction(&self) -> &SignedTransaction {
         &self.0

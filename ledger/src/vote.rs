@@ -1,7 +1,7 @@
-//! Keeps what a voter signs when it elects a leader, and the entry in which any signature of a node stands.
+//! Signed election votes, and the signature entries that votes and certificates share.
 //!
-//! Invariant: entries are sorted by (slot, outgoing) and unique; each counts in every majority whose listed key
-//! verifies it. A pre-vote is never signed.
+//! A list of entries is sorted by (slot, outgoing) and has no duplicates. During joint consensus, an entry counts in
+//! each voter set that lists its key. Pre-votes are never signed.
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{BlockId, NetworkId, Slot, Term};
@@ -10,45 +10,46 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec;
 
-/// Which ordering engine a statement belongs to.
+/// The consensus engine that a signed statement belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EngineId {
-    /// Raft; the view of a statement is the term.
+    /// Raft. The `view` of a statement is its term.
     Raft,
 }
 
-/// What a voter signs: the candidate may lead the term, on top of exactly this block.
+/// A vote: the voter accepts the candidate as leader of the term, starting from exactly the block `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteStatement {
-    /// The network.
+    /// The network that the vote is for.
     pub network: NetworkId,
-    /// The engine.
+    /// The consensus engine that holds the election.
     pub engine: EngineId,
-    /// The term voted for.
+    /// The term of the election.
     pub term: Term,
-    /// Who asked.
+    /// The node that requested the vote.
     pub candidate: Slot,
-    /// Who votes.
+    /// The node that casts the vote.
     pub voter: Slot,
-    /// The candidate's last block; the opening block follows directly on it.
+    /// The candidate's last block, which must be the parent of its opening block.
     pub last: BlockId,
 }
 
 impl VoteStatement {
-    /// What is signed.
+    /// The hash that the voter signs.
     #[must_use]
     pub fn hash(&self) -> Hash {
         Hash::of(Context::Vote, &[&codec::encode(self)])
     }
 }
 
-/// A signature of a node, in votes and certificates alike.
+/// One node's signature in an opening block or a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignatureEntry {
-    /// Whose.
+    /// The signer's slot.
     pub slot: Slot,
-    /// Made with the key that the slot has among the outgoing voters (only while joint, and only where keys differ).
+    /// Whether the signer used its key from the outgoing voter set. Set only during joint consensus, and only if the
+    /// incoming voter set does not list that key for the slot.
     pub outgoing: bool,
-    /// The signature.
+    /// The signature over the vote or commit statement.
     pub signature: Signature,
 }

@@ -1,8 +1,8 @@
-//! Keeps the manifest of a backup as text: whose store it holds, how far that had come, and every file.
+//! The text format of a backup manifest, specified in `FORMAT.md`.
 //!
-//! Invariants: one text for one manifest, so what was edited by hand is refused unless it is what would be written; the
-//! last line is a hash of all others, so a manifest that was cut is known as such; a file's name is one that RocksDB
-//! gives, never a way out of the folder. `FORMAT.md` has each line.
+//! The encoding is canonical: the parser rejects any text that the encoder would not produce. The last line is a hash
+//! of all the others, which detects truncation. File names are restricted to the characters that RocksDB uses, so they
+//! cannot point outside the backup directory.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,55 +14,55 @@ use quipu_crypto::id::{BlockId, NetworkId};
 use super::FileFault;
 use crate::store::Standing;
 
-/// Longest manifest, bytes: one of a hundred thousand files.
+/// The maximum size of a manifest in bytes, enough for 100,000 files.
 pub const MAX_MANIFEST_BYTES: usize = 16 * 1024 * 1024;
-/// Longest name of a file or a node in it, bytes.
+/// The maximum length of a file name or node name in bytes.
 const MAX_NAME_BYTES: usize = 64;
-/// Its first line: what it is, and the version of all below.
+/// The first line of a manifest: the format name and version.
 const TITLE: &str = "quipu-backup 1";
 
-/// What a backup holds.
+/// The description of a backup: its origin, the state of its store, and its files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// The node that made it.
+    /// The name of the node that made the backup.
     pub node: String,
-    /// Whose the store is, and how far it had come.
+    /// The store's identity and heights at the time of the backup.
     pub standing: Standing,
     /// The files of the store by name.
     pub files: BTreeMap<String, FileRecord>,
 }
 
-/// What a file must be.
+/// The expected length and hash of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileRecord {
-    /// Its bytes.
+    /// The file's length in bytes.
     pub length: u64,
-    /// Their hash.
+    /// The hash of the file's contents.
     pub hash: Hash,
 }
 
-/// Why a text is not a manifest.
+/// An error in parsing a backup manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// Longer than any.
-    #[error("it has more than {MAX_MANIFEST_BYTES} bytes, no manifest has")]
+    /// The text is longer than [`MAX_MANIFEST_BYTES`].
+    #[error("it is larger than the {MAX_MANIFEST_BYTES} bytes allowed for a manifest")]
     TooLong,
-    /// It does not begin like one.
-    #[error("its first line is not '{TITLE}': it is no manifest, or one of another version of this program")]
+    /// The first line does not have the expected format name and version.
+    #[error("its first line is not '{TITLE}': it is not a manifest, or was written by another version of Quipu")]
     Title,
-    /// The last line does not fit the others.
-    #[error("its last line is not the hash of the lines before it: it was cut or changed")]
+    /// The hash in the last line does not match, or the text is not UTF-8.
+    #[error("its last line is not the hash of the lines before it: it was truncated or modified")]
     Hash,
-    /// A line is missing or cannot be read.
-    #[error("it has no sound line '{0}' where there must be one")]
+    /// The line with this keyword is missing or cannot be parsed.
+    #[error("its '{0}' line is missing or invalid")]
     Line(&'static str),
-    /// Read and written again it is another text.
-    #[error("it is not as this program writes it: lines are out of order, doubled or oddly written")]
+    /// The text parses, but is not the canonical encoding.
+    #[error("it is not in canonical form: lines are out of order, duplicated or formatted differently")]
     Form,
 }
 
 impl FileRecord {
-    /// How what was `found` differs.
+    /// Returns how `found` differs from this record, if it does.
     pub(super) fn fault(&self, found: Self) -> Option<FileFault> {
         if found.length != self.length {
             return Some(self.length_fault(found.length));
@@ -77,13 +77,13 @@ impl FileRecord {
 }
 
 impl Manifest {
-    /// Bytes of all files.
+    /// The total size of all files in bytes.
     #[must_use]
     pub fn length(&self) -> u64 {
         self.files.values().fold(0, |sum, file| sum.saturating_add(file.length))
     }
 
-    /// Its text.
+    /// Encodes the manifest as text.
     #[must_use]
     pub fn encode(&self) -> String {
         let Standing {
@@ -107,10 +107,10 @@ impl Manifest {
         text
     }
 
-    /// Reads a manifest.
+    /// Parses a manifest.
     ///
     /// # Errors
-    /// [`ManifestError`] for every text that [`Self::encode`] does not make.
+    /// [`ManifestError`] for any text that [`Self::encode`] would not produce.
     pub fn decode(bytes: &[u8]) -> Result<Self, ManifestError> {
         if bytes.len() > MAX_MANIFEST_BYTES {
             return Err(ManifestError::TooLong);
@@ -159,7 +159,7 @@ impl Manifest {
     }
 }
 
-/// The last line of a manifest that begins with `text`.
+/// Returns the checksum line that follows `text`.
 fn end_of(text: &str) -> String {
     format!("end {}\n", Hash::of(Context::BackupManifest, &[text.as_bytes()]))
 }
@@ -188,11 +188,11 @@ fn read_file(text: &str) -> Option<(String, FileRecord)> {
         length: length.parse().ok()?,
         hash: hash.parse().ok()?,
     };
-    // With a dot at the start it could be the folder itself, or the one above.
+    // A leading dot is rejected to exclude `.` and `..`.
     (is_name(name) && !name.starts_with('.')).then(|| (name.to_owned(), record))
 }
 
-/// Names of nodes and of RocksDB's files: no slash and no space.
+/// Whether `name` is a valid node name or RocksDB file name. Slashes and spaces are not allowed.
 fn is_name(name: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(allowed)

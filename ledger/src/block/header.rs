@@ -1,4 +1,5 @@
-//! Keeps what a block's hash commits to: its place in the chain, its body, and what was executed below it.
+//! Block headers, which commit to a block's position in the chain, its body, and the result of executing earlier
+//! blocks.
 
 use std::ops::RangeInclusive;
 
@@ -11,37 +12,40 @@ use crate::codec;
 use crate::result;
 use crate::state::Digesting;
 
-/// The format of a network that is founded now. Its genesis and all of its headers have this version.
+/// The format version of newly founded networks. A network's genesis and all its headers have the same version.
 pub const HEADER_VERSION: u8 = 2;
-/// The formats that are known here. They differ in [`Header::digesting`] alone.
+/// The supported format versions. They differ only in [`Header::digesting`].
 pub const HEADER_VERSIONS: RangeInclusive<u8> = 1..=HEADER_VERSION;
 
-/// What a block is for.
+/// The kind of a block, which determines the items in its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Kind {
-    /// Begins a term; its items are the votes that elected the proposer.
+    /// The leader's first block of a term. Its items are the votes that elected the leader.
     Opening,
-    /// Its items are transactions; may be empty.
+    /// A block of zero or more transactions.
     Transactions,
-    /// Its one item is a membership record.
+    /// A block with a single membership record.
     Membership,
 }
 
-/// The result of executing the chain up to a height: the *quadruple*.
+/// A commitment to the result of executing the chain up to a height.
+///
+/// Blocks are ordered before they are executed, so a header contains the commitment for an earlier height.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Executed {
-    /// Executed up to this block.
+    /// The height of the last executed block.
     pub height: Height,
-    /// Digest of the world state.
+    /// The homomorphic hash (LtHash) of all keys and values, as a 32-byte digest.
     pub state_digest: Hash,
-    /// Link of the results chain at `height`.
+    /// The head of the hash chain over all transaction results up to `height`.
     pub results_chain: Hash,
-    /// What stands for the [`crate::journal`]; zero after block 0, and in a network without one.
+    /// The root of the authenticated state [journal](crate::journal). Zero at height 0, and in networks without state
+    /// proofs.
     pub state_root: Hash,
 }
 
 impl Executed {
-    /// What block 0 says, and block 1 repeats: no state yet, and no results.
+    /// The commitment in blocks 0 and 1: an empty state and no results.
     #[must_use]
     pub fn genesis() -> Self {
         Self {
@@ -52,54 +56,55 @@ impl Executed {
         }
     }
 
-    /// As acknowledgements carry it.
+    /// The hash of the commitment, which followers report in their acknowledgements.
     #[must_use]
     pub fn hash(&self) -> Hash {
         Hash::of(Context::Executed, &[&codec::encode(self)])
     }
 }
 
-/// Everything that a block's hash commits to.
+/// A block header. Its hash is the block's hash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// One of [`HEADER_VERSIONS`], the same along the chain.
+    /// One of [`HEADER_VERSIONS`]. All headers of a chain have the same version.
     pub version: u8,
-    /// The network.
+    /// The network that the block belongs to.
     pub network: NetworkId,
-    /// Number of the block, from 0.
+    /// The block's position in the chain. The genesis block has height 0.
     pub height: Height,
-    /// Term in which it was proposed. Never falls along the chain.
+    /// The Raft term in which the block was proposed. Never decreases along the chain.
     pub term: Term,
-    /// Hash of the block before it; zero at height 0.
+    /// The hash of the parent block, or zero at height 0.
     pub previous: Hash,
-    /// What it is for.
+    /// The kind of items in the body.
     pub kind: Kind,
-    /// Merkle root of the items, bound to their count.
+    /// The Merkle root of the body's items, hashed with their count.
     pub body_root: Hash,
-    /// How many items.
+    /// The number of items in the body.
     pub item_count: u32,
-    /// Height of the membership block in force; its own for a membership block.
+    /// The height of the membership block in force. A membership block has its own height here.
     pub membership: Height,
-    /// The leader's clock. Never falls along the chain.
+    /// The leader's wall-clock time when it built the block. Never decreases along the chain.
     pub time: TimeMs,
-    /// The leader's slot.
+    /// The slot of the leader that proposed the block.
     pub proposer: Slot,
-    /// What a majority has executed. Its height never falls along the chain.
+    /// The execution result for an earlier height, which a majority has reported. That height never decreases along the
+    /// chain.
     pub executed: Executed,
-    /// Digest of the certificate in the body, or zero.
+    /// The digest of the certificate in the body, or zero if there is none.
     pub certificate: Hash,
-    /// Merkle root over the hashes of blocks 0 to `height - 1`, bound to their count.
+    /// The Merkle root of the hashes of blocks 0 to `height - 1`, hashed with their count.
     pub chain_root: Hash,
 }
 
 impl Header {
-    /// The block's hash.
+    /// Computes the block's hash.
     #[must_use]
     pub fn hash(&self) -> Hash {
         Hash::of(Context::Header, &[&codec::encode(self)])
     }
 
-    /// What stands in for a value under the state digest of this chain.
+    /// Whether this chain's state digest covers values or their hashes.
     #[must_use]
     pub const fn digesting(&self) -> Digesting {
         match self.version {
@@ -108,14 +113,16 @@ impl Header {
         }
     }
 
-    /// Whether its block has transactions: no other one can change the state.
+    /// Whether the block contains transactions. Only such blocks can change the state.
     #[must_use]
     pub const fn has_transactions(&self) -> bool {
         matches!(self.kind, Kind::Transactions) && self.item_count > 0
     }
 
-    /// The last block after which the state is the one that `executed` names, as far as this header shows: its own one
-    /// where it follows directly on that and has no transactions.
+    /// The greatest height at which, from this header alone, the state is known to equal that in `executed`.
+    ///
+    /// This is the header's own height if it directly follows `executed.height` and has no transactions, and
+    /// `executed.height` otherwise.
     #[must_use]
     pub fn same_state_to(&self) -> Height {
         if self.height == self.executed.height.next() && !self.has_transactions() {

@@ -1,8 +1,7 @@
-//! Keeps how a lie becomes evidence: the store has the membership blocks that say whose key it was, and what a majority
-//! has certified.
+//! Construction of evidence and halt proofs from the membership blocks and certificates in a store.
 //!
-//! Invariants: only executed blocks are read, so the evidence stays true; it begins with the genesis and goes no
-//! further than it must.
+//! Only executed blocks are read, so the result stays valid. Evidence starts from the genesis voters and includes only
+//! the voter set transitions that it needs.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot};
@@ -16,16 +15,17 @@ use crate::receipt::{Attested, Certification, Footing, Naming, Way};
 use crate::store::{Store, StoreError};
 
 impl Store {
-    /// Evidence of `lie`, and whose it is; none where no key that the node has or had here has signed it.
+    /// Builds and verifies evidence for `lie`. Returns `None` if it does not verify under any current or former key of
+    /// the accused node.
     ///
     /// # Errors
-    /// Where a membership block or a header is damaged, or not here.
+    /// If a membership block or a header is corrupt or missing.
     pub fn evidence(&self, lie: Lie) -> Result<Option<(Evidence, Guilty)>, StoreError> {
         let Some(genesis) = self.block(Height::ZERO)? else {
             return Ok(None);
         };
         let mut evidence = Evidence::of_founder(lie);
-        // Among the founders first, and then from the newest voters on.
+        // Try the genesis voters first, then the membership blocks from newest to oldest.
         let mut with_key = Height::ZERO;
         let mut next = self.header_at(self.view()?.height())?.membership;
         loop {
@@ -47,7 +47,7 @@ impl Store {
         }
     }
 
-    /// Whether a key that the node has by the membership block at `height` has made the first signature.
+    /// Whether the first signature verifies under a key that the accused node has in the membership block at `height`.
     fn has_signed(&self, lie: &Lie, height: Height) -> Result<bool, StoreError> {
         let electorate = self.block(height)?.map(|block| block.electorate()).unwrap_or_default();
         let ((hash, signature), _) = lie.signed();
@@ -55,11 +55,11 @@ impl Store {
         Ok(voters.any(|voter| signature::verify(&voter.key, &hash, &signature)))
     }
 
-    /// What shows that the header of a leader names a false result of execution. None where it does not, or where the
-    /// chain here does not show it: no header names that very height, or none that is certified yet.
+    /// Builds proof that the signed header `said` commits to a wrong execution result. Returns `None` if the result is
+    /// correct, or if no certified header of the local chain commits to a result for the same height.
     ///
     /// # Errors
-    /// Where a header is damaged.
+    /// If a header is corrupt.
     pub fn false_result(&self, said: SignedHeader) -> Result<Option<Lie>, StoreError> {
         let (executed, end) = (said.header.executed, self.view()?.height());
         let is_here = executed.height < said.header.height && said.header.height <= end;
@@ -93,8 +93,8 @@ impl Store {
         Ok(Some(Lie { by, proof }))
     }
 
-    /// What shows that a majority has signed `branch`: headers that follow on a block of this chain, the last of them
-    /// the certified one. None where they do not, or bring voters of their own.
+    /// Builds the certification of `branch`, a sequence of headers whose last one `certificate` certifies. Returns
+    /// `None` if the branch does not fork from the local chain, or contains a membership block.
     fn certified_branch(
         &self,
         branch: &[Header],
@@ -146,11 +146,11 @@ impl Store {
         }))
     }
 
-    /// What shows that a majority has signed `branch`, which follows on a block of this chain, in the place of what is
-    /// here. None where it does not follow.
+    /// Builds proof that a majority certified `branch` instead of the local blocks at those heights. Returns `None` if
+    /// the branch does not fork from the local chain, or contains a membership block.
     ///
     /// # Errors
-    /// Where a block is damaged, or not here.
+    /// If a block is corrupt or missing.
     pub fn overruled_block(
         &self,
         branch: &[Header],
@@ -160,7 +160,7 @@ impl Store {
         let Some((certified, height)) = certified.zip(branch.first().map(|first| first.height)) else {
             return Ok(None);
         };
-        // Of one height, two certificates show who has signed both.
+        // Prefer a certificate for the same height: the two then show which voters signed both blocks.
         let own = match self.certificate(certificate.height)? {
             Some(own) => Some(own.height),
             None => self.certified_from(height)?,
@@ -179,11 +179,11 @@ impl Store {
         }))
     }
 
-    /// What shows that the first header of `branch`, which a majority has signed, names another result than was `found`
-    /// here. None where it does not follow on a block of this chain.
+    /// Builds proof that the first header of the certified `branch` commits to a result other than the locally computed
+    /// `found`. Returns `None` if the branch does not extend a local block, or contains a membership block.
     ///
     /// # Errors
-    /// Where a block is damaged, or not here.
+    /// If a block is corrupt or missing.
     pub fn overruled_result(
         &self,
         found: Executed,

@@ -1,7 +1,7 @@
-//! Keeps which signed statements no honest node gives, and the words for them.
+//! The kinds of provable misbehaviour, and their descriptions.
 //!
-//! Invariant: statements of one view only. Across views a node may lawfully say the opposite, for it may have had to
-//! give up what it had; so nothing here compares two terms.
+//! Two statements of a node conflict only within one term. An honest node may contradict itself across terms, because a
+//! new leader can overwrite its uncommitted blocks.
 
 use std::fmt;
 
@@ -16,64 +16,65 @@ use crate::certificate::{Certificate, CommitStatement};
 use crate::receipt::Voters;
 use crate::vote::{EngineId, SignatureEntry, VoteStatement};
 
-/// What a node has signed and no honest node signs.
+/// Signed statements that an honest node would not have made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lie {
-    /// Whose they are.
+    /// The slot of the accused node.
     pub by: Slot,
     /// The statements with their signatures.
     pub proof: Proof,
 }
 
-/// The statements: of two, the one with the lower hash first, so that one lie has one encoding.
+/// The signed statements that prove misbehaviour. In a pair, the lower hash comes first, so that the encoding is
+/// unique.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Proof {
-    /// As a leader: two blocks for one place.
+    /// A leader proposed two blocks for the same height and term, or opened a term twice.
     Blocks(Box<SignedHeader>, Box<SignedHeader>),
-    /// As a voter: for two candidates.
+    /// A voter voted for two candidates in the same term.
     Votes((VoteStatement, Signature), (VoteStatement, Signature)),
-    /// As a voter: to have stored two blocks for one place.
+    /// A voter signed commit statements for two blocks with the same height and term.
     Stored((CommitStatement, Signature), (CommitStatement, Signature)),
-    /// As a leader: another result of execution than a majority has certified.
+    /// A leader proposed a header whose execution result differs from the certified one.
     Result(Box<FalseResult>),
 }
 
 /// A header and its proposer's signature.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedHeader {
-    /// The header.
+    /// The header that was signed.
     pub header: Header,
-    /// The proposer's, over the hash.
+    /// The proposer's signature over the header's hash.
     pub signature: Signature,
 }
 
-/// What a lie comes to.
+/// A summary of a node's misbehaviour, without the signatures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "a variant's line says what its fields are")]
+#[expect(missing_docs, reason = "each variant's documentation describes its fields")]
 pub enum Said {
-    /// Two blocks of its own, for one height or to open one term.
+    /// The node proposed two blocks for the same height and term, or opened a term twice.
     Blocks { first: BlockId, second: BlockId },
-    /// Two votes in one term.
+    /// The node voted for two candidates in the same term.
     Votes {
         first: VoteStatement,
         second: VoteStatement,
     },
-    /// Two blocks that it has stored, for one height in one term.
+    /// The node signed commit statements for two blocks with the same height and term.
     Stored { first: BlockId, second: BlockId },
-    /// In `block` of its own, another result of executing the chain up to `executed` than the certified one.
+    /// The node proposed `block` with an execution result for height `executed` that differs from the certified one.
     Result { block: BlockId, executed: Height },
-    /// A list of what the state consists of after that block, and it does not.
+    /// The node signed a snapshot manifest that does not match the state after this block.
     Image { height: Height, block: Hash },
 }
 
 impl Lie {
-    /// What the proposer of these two blocks has signed against itself, if anything.
+    /// Returns the proposer's equivocation, if the two blocks conflict.
     #[must_use]
     pub fn in_blocks(one: &Block, other: &Block) -> Option<Self> {
         Self::in_headers(SignedHeader::of(one)?, SignedHeader::of(other)?)
     }
 
-    /// What the proposer of these two headers has signed against itself, if anything.
+    /// Returns the proposer's equivocation, if the two headers conflict.
     #[must_use]
     pub fn in_headers(one: SignedHeader, other: SignedHeader) -> Option<Self> {
         let by = one.header.proposer;
@@ -81,19 +82,19 @@ impl Lie {
         Self::checked(by, Proof::Blocks(Box::new(first), Box::new(second)))
     }
 
-    /// What voters have signed against themselves to elect the leaders who opened a term with these two blocks. With
-    /// each block comes the id of its parent.
+    /// Returns an equivocation for each voter that voted for the proposers of both opening blocks in the same term.
+    /// Each block is passed with the id of its parent.
     #[must_use]
     pub fn in_openings(one: (&Block, BlockId), other: (&Block, BlockId)) -> Vec<Self> {
         let others = votes_in(other.0, other.1);
         let lie = |one: (VoteStatement, Signature)| others.iter().find_map(|other| Self::in_votes(one, *other));
         let mut lies: Vec<Self> = votes_in(one.0, one.1).into_iter().filter_map(lie).collect();
-        // While joint, a voter with two keys has signed twice.
+        // During joint consensus, a voter with two keys has two signatures.
         lies.dedup_by_key(|lie| lie.by);
         lies
     }
 
-    /// What a voter has signed against itself with these two votes, if anything.
+    /// Returns the voter's equivocation, if the two votes conflict.
     #[must_use]
     pub fn in_votes(one: (VoteStatement, Signature), other: (VoteStatement, Signature)) -> Option<Self> {
         let by = one.0.voter;
@@ -101,7 +102,7 @@ impl Lie {
         Self::checked(by, Proof::Votes(first, second))
     }
 
-    /// What voters have signed against themselves with these two certificates.
+    /// Returns an equivocation for each voter that signed both certificates, if they conflict.
     #[must_use]
     pub fn in_certificates(network: NetworkId, one: &Certificate, other: &Certificate) -> Vec<Self> {
         let lie = |entry: &SignatureEntry| {
@@ -116,23 +117,24 @@ impl Lie {
         lies
     }
 
-    /// What the node in slot `by` has signed against itself by saying that it stored these two blocks, if anything.
+    /// Returns the equivocation of the node in slot `by`, if its two commit statements conflict.
     #[must_use]
     pub fn in_stored(by: Slot, one: (CommitStatement, Signature), other: (CommitStatement, Signature)) -> Option<Self> {
         let (first, second) = sorted(one, other, |(stored, _)| stored.digest());
         Self::checked(by, Proof::Stored(first, second))
     }
 
-    /// The lie, if it is one. Whether it was signed is left open.
+    /// Returns the misbehaviour if the statements conflict. Does not verify their signatures.
     fn checked(by: Slot, proof: Proof) -> Option<Self> {
         let lie = Self { by, proof };
         lie.conflict().is_ok().then_some(lie)
     }
 
-    /// What it comes to in this network, if its signatures are real.
+    /// Checks that the statements belong to `network` and conflict, and summarises them. Does not verify their
+    /// signatures.
     ///
     /// # Errors
-    /// Where an honest node of this network may have signed it.
+    /// If a statement is from another network, or an honest node could have made the statements.
     pub fn judge(&self, network: NetworkId) -> Result<Said, EvidenceFault> {
         let networks = match &self.proof {
             Proof::Blocks(first, second) => [first.header.network, second.header.network],
@@ -146,7 +148,7 @@ impl Lie {
         self.conflict().map_err(EvidenceFault::NoLie)
     }
 
-    /// Whether a majority has certified what the lie is held against.
+    /// For a wrong result, verifies the certified header that contradicts it. The other kinds need no certificate.
     pub(super) fn check_certified(&self, voters: Voters) -> Result<(), EvidenceFault> {
         match &self.proof {
             Proof::Result(result) => result.check_certified(voters),
@@ -154,23 +156,25 @@ impl Lie {
         }
     }
 
-    /// What no honest node signs; or else why one may.
+    /// Summarises the conflict, or returns the reason why an honest node could have made the statements.
     fn conflict(&self) -> Result<Said, &'static str> {
         if let (first, Some(second)) = self.signed()
             && first.0 >= second.0
         {
-            return Err("it is one statement, or two in the wrong order");
+            return Err("the statements are identical or in the wrong order");
         }
         match &self.proof {
             Proof::Blocks(first, second) => two_blocks(self.by, &first.header, &second.header),
             Proof::Votes((first, _), (second, _)) => two_votes(self.by, *first, *second),
             Proof::Stored((first, _), (second, _)) => two_stored(first, second),
-            Proof::Result(result) if result.said.header.proposer != self.by => Err("the block is not its own"),
+            Proof::Result(result) if result.said.header.proposer != self.by => {
+                Err("the block was proposed by another node")
+            }
             Proof::Result(result) => Ok(result.said()),
         }
     }
 
-    /// What was signed, and the signatures.
+    /// The signed hash and the signature of each statement.
     pub(super) fn signed(&self) -> ((Hash, Signature), Option<(Hash, Signature)>) {
         let header = |signed: &SignedHeader| (signed.header.hash(), signed.signature);
         let vote = |(vote, signature): &(VoteStatement, Signature)| (vote.hash(), *signature);
@@ -185,7 +189,7 @@ impl Lie {
 }
 
 impl SignedHeader {
-    /// That of a block; none for block 0, which nobody signs.
+    /// Extracts the header and signature of `block`. Returns `None` for an unsigned block, such as the genesis block.
     #[must_use]
     pub fn of(block: &Block) -> Option<Self> {
         Some(Self {
@@ -195,7 +199,7 @@ impl SignedHeader {
     }
 }
 
-/// The votes by which the proposer of an opening block says that it was elected, to follow on `last`.
+/// Reconstructs the signed votes in an opening block whose parent is `last`. Empty for other kinds of block.
 #[must_use]
 pub fn votes_in(opening: &Block, last: BlockId) -> Vec<(VoteStatement, Signature)> {
     let Items::Votes(entries) = &opening.body().items else {
@@ -232,21 +236,22 @@ pub(super) fn id(header: &Header) -> BlockId {
     }
 }
 
-/// A leader makes one block for each height of its term, and opens the term once.
+/// An honest leader proposes one block for each height of its term, and opens the term once.
 fn two_blocks(by: Slot, first: &Header, second: &Header) -> Result<Said, &'static str> {
     if [first.proposer, second.proposer] != [by, by] {
-        return Err("not both blocks are its own");
+        return Err("a block was proposed by another node");
     }
     if first.term != second.term {
-        return Err("the blocks are of two terms");
+        return Err("the blocks are from different terms");
     }
     let opens_twice = [first.kind, second.kind] == [Kind::Opening; 2];
     if first.height != second.height && !opens_twice {
-        return Err("each block has its own place");
+        return Err("the blocks have different heights");
     }
-    // The survivor of a lost quorum writes what the organisations sign: that may be two recoveries of one block.
+    // In a forced recovery the survivor proposes the block that the organisations approved, and they may approve two
+    // different recoveries from the same block.
     if [first.kind, second.kind] == [Kind::Membership; 2] {
-        return Err("two membership blocks may be two recoveries that the organisations asked for");
+        return Err("two membership blocks may be two forced recoveries that the organisations approved");
     }
     Ok(Said::Blocks {
         first: id(first),
@@ -254,31 +259,31 @@ fn two_blocks(by: Slot, first: &Header, second: &Header) -> Result<Said, &'stati
     })
 }
 
-/// A voter votes for one candidate in a term. It may say so again to that one, which may by then speak of another last
-/// block: that is the candidate's lie, and its two opening blocks show it.
+/// An honest voter votes for one candidate in a term. It may repeat the vote, even if the candidate now reports a
+/// different last block. That is the candidate's misbehaviour, which its two opening blocks would prove.
 fn two_votes(by: Slot, first: VoteStatement, second: VoteStatement) -> Result<Said, &'static str> {
     if [first.voter, second.voter] != [by, by] {
-        return Err("not both votes are its own");
+        return Err("a vote was cast by another node");
     }
     if (first.engine, first.term) != (second.engine, second.term) {
-        return Err("the votes are of two terms");
+        return Err("the votes are from different terms");
     }
     if first.candidate == second.candidate {
-        return Err("both votes are for one candidate");
+        return Err("both votes are for the same candidate");
     }
     Ok(Said::Votes { first, second })
 }
 
-/// A voter signs one block for each height of a term, also after it has started again.
+/// An honest voter signs one block for each height and term, even across restarts.
 fn two_stored(first: &CommitStatement, second: &CommitStatement) -> Result<Said, &'static str> {
     if (first.engine, first.view) != (second.engine, second.view) {
-        return Err("it stored the blocks in two terms");
+        return Err("the blocks were stored in different terms");
     }
     if first.height != second.height {
-        return Err("each block has its own place");
+        return Err("the blocks have different heights");
     }
     if first.hash == second.hash {
-        return Err("both are one block");
+        return Err("both statements are for the same block");
     }
     let id = |stored: &CommitStatement| BlockId {
         height: stored.height,
@@ -292,7 +297,7 @@ fn two_stored(first: &CommitStatement, second: &CommitStatement) -> Result<Said,
 }
 
 impl Said {
-    /// What kind of lie it is, for programs.
+    /// The stable, machine-readable code for this kind of misbehaviour.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -310,7 +315,7 @@ impl fmt::Display for Said {
         match self {
             Self::Blocks { first, second } if first.height == second.height => write!(
                 f,
-                "has signed two blocks {} in term {}: {} and {}",
+                "has signed two blocks at height {} in term {}: {} and {}",
                 first.height, first.term, first.hash, second.hash
             ),
             Self::Blocks { first, second } => write!(
@@ -325,17 +330,20 @@ impl fmt::Display for Said {
             ),
             Self::Stored { first, second } => write!(
                 f,
-                "has signed in term {} that it stored two blocks {}: {} and {}",
+                "has signed commit statements in term {} for two blocks at height {}: {} and {}",
                 first.term, first.height, first.hash, second.hash
             ),
             Self::Result { block, executed } => write!(
                 f,
-                "has signed, with block {} {}, another result of executing the chain up to block {executed} than a \
-                 majority has certified",
+                "has signed block {} {}, whose execution result for block {executed} differs from the one \
+                     that a majority certified",
                 block.height, block.hash
             ),
             Self::Image { height, block } => {
-                write!(f, "has signed a false image of the state after block {height} {block}")
+                write!(
+                    f,
+                    "has signed a false snapshot of the state after block {height} {block}"
+                )
             }
         }
     }

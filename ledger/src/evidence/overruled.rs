@@ -1,8 +1,9 @@
-//! Keeps what a node leaves that had to stop: a majority has signed another block than it had committed, or another
-//! result of executing the chain than it had found.
+//! Halt proofs. A node writes one when it stops because a majority certified a block other than the one it committed,
+//! or an execution result other than the one it computed.
 //!
-//! Invariants: what a majority has signed is proven as in a receipt, and nothing else is: what the node says of itself
-//! is called its word. Who signed both of two histories has lied only where one term has both ([`Lie`]).
+//! The certified side is proven as in a receipt. The halted node's side is only its own claim, unless that has a
+//! certificate too. A voter that signed both histories is guilty of [`Misbehaviour`] only if it signed both in the same
+//! term.
 
 use std::fmt;
 
@@ -16,91 +17,95 @@ use crate::codec::{self, DecodeError};
 use crate::limits::MAX_EVIDENCE_BYTES;
 use crate::receipt::{Certification, Certified, Named, ReceiptFault, Step};
 
-/// The only version so far. Evidence, receipts and state proofs have other numbers.
+/// The format version of halt proofs. It differs from those of evidence, receipts and state proofs, so the first byte
+/// identifies the kind of file.
 pub const OVERRULED_VERSION: u8 = 192;
 
-/// A majority's word against that of a node.
+/// Proof that a majority certified a block or execution result that conflicts with what a halted node had.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overruled {
-    /// [`OVERRULED_VERSION`].
+    /// The format version, [`HALT_PROOF_VERSION`].
     pub version: u8,
-    /// What the node had.
+    /// The block or result that the halted node had.
     pub held: Held,
-    /// What a majority has signed in its place.
+    /// The conflicting header that a majority certified.
     pub certified: Certification,
 }
 
-/// What the node had that stopped.
+/// The block or result that a halted node claims it had. It conflicts with the *result header*: the header in the
+/// certification's `naming`, or else the certified header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Held {
-    /// Another block of the height of the naming header.
+    /// The node had committed a different block at the height of the result header.
     Block {
-        /// Its hash.
+        /// The hash of the node's block.
         hash: Hash,
-        /// What shows that a majority had signed this one, too, where the node had that.
+        /// Proof that a majority also certified the node's block, if the node had a certificate for it.
         certified: Option<Box<Certification>>,
     },
-    /// Another result than the naming header names.
+    /// The node computed a different result from the one in the result header.
     Result {
-        /// What it had found.
+        /// The result that the node computed.
         found: Executed,
-        /// The last block that was executed for it, as it travels but without a signature.
+        /// The block at `found.height`, in wire format without its signature.
         #[serde(with = "serde_bytes")]
         block: Vec<u8>,
-        /// From that block to the `chain_root` of the naming header: so both speak of the same blocks.
+        /// The Merkle path from `block` to the result header's `chain_root`. It shows that both results are for the
+        /// same blocks.
         #[serde(deserialize_with = "codec::at_most::<_, _, MAX_PATH>")]
         path: Vec<Hash>,
     },
 }
 
-/// What is certain if no majority of the voters' keys was used to lie, and what the node says of itself.
+/// The result of verifying a halt proof. The certified parts hold unless a majority of the voters' keys was misused;
+/// the rest is the halted node's own claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Ruling {
-    /// What a majority has signed.
+    /// The header that a majority certified.
     pub certified: Certified,
-    /// What the node had.
+    /// The block or result that the halted node had.
     pub held: Side,
-    /// Who has signed both histories in one term.
+    /// The voters that signed both histories in the same term.
     pub guilty: Vec<Guilty>,
 }
 
-/// The side of the node that stopped.
+/// The halted node's side of a verified halt proof.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// A block, and who had signed it where that is proven.
+    /// The hash of the node's block, and its certification if the proof has one.
     Block(Hash, Option<Box<Certified>>),
-    /// A result.
+    /// The execution result that the node computed.
     Result(Executed),
 }
 
 impl Overruled {
-    /// The canonical bytes.
+    /// Returns the canonical encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads one from its canonical bytes.
+    /// Decodes a halt proof from its canonical encoding.
     ///
     /// # Errors
-    /// Where they are none, or of a version that this program does not know.
+    /// If the encoding is invalid or its version is unsupported.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let other = "it is nothing that a stopped node leaves";
+        let other = "not a contradiction or divergence file of a supported version";
         codec::decode_version(bytes, MAX_EVIDENCE_BYTES, OVERRULED_VERSION, other)
     }
 
-    /// What it proves to someone who has block 0 from a source of trust.
+    /// Verifies the proof against a trusted genesis block.
     ///
     /// # Errors
-    /// The first thing that is false, or [`EvidenceFault::NoLie`] where both sides agree.
+    /// The first check that fails, or [`EvidenceError::NoLie`] if the two sides do not conflict.
     pub fn verify(&self, genesis: &Block) -> Result<Ruling, EvidenceFault> {
         let certified = self.certified.judge(genesis, None)?;
         let mut guilty = Vec::new();
         let held = match &self.held {
             Held::Block { hash, .. } if *hash == certified.naming.hash => {
                 return Err(EvidenceFault::NoLie(
-                    "a majority has signed the very block that the node had",
+                    "the certified block is the same as the node's block",
                 ));
             }
             Held::Block { hash, certified: own } => {
@@ -108,7 +113,7 @@ impl Overruled {
                     guilty = self.signed_both(own, genesis);
                     let judged = own.judge(genesis, None)?;
                     let is_it = (judged.naming.height, judged.naming.hash) == (certified.naming.height, *hash);
-                    let other = EvidenceFault::NoLie("the two histories do not part where it says");
+                    let other = EvidenceFault::NoLie("the two histories do not diverge at the stated block");
                     if is_it { Ok(Box::new(judged)) } else { Err(other) }
                 });
                 Side::Block(*hash, own.transpose()?)
@@ -125,7 +130,7 @@ impl Overruled {
         })
     }
 
-    /// Whether the certified result is another one, of the same blocks.
+    /// Checks that the certified result differs from `found` and is for the same blocks.
     fn check_result(
         &self,
         found: &Executed,
@@ -136,13 +141,13 @@ impl Overruled {
         let block = Block::decode(block).map_err(ReceiptFault::Block)?;
         if block.signature().is_some() {
             return Err(EvidenceFault::NoLie(
-                "the block in it has a signature, which nothing would cover",
+                "the included block has a signature, which no hash covers",
             ));
         }
         let heights = [found.height, certified.executed.height];
         if heights != [block.header().height; 2] || *found == certified.executed {
             return Err(EvidenceFault::NoLie(
-                "the certified result is the same, or of another height",
+                "the certified result is the same, or is for another height",
             ));
         }
         let naming = self.certified.naming.as_ref().map(|naming| &naming.header);
@@ -150,7 +155,7 @@ impl Overruled {
         Ok(naming.expect_below(block.id(), path)?)
     }
 
-    /// Who has signed two blocks of one height and term with the two certificates.
+    /// Finds the voters that signed both certificates, if these have the same height and term.
     fn signed_both(&self, own: &Certification, genesis: &Block) -> Vec<Guilty> {
         let [one, other] = [own, &self.certified].map(|side| &side.certified.certificate);
         let lies = Lie::in_certificates(genesis.header().network, one, other).into_iter();
@@ -173,16 +178,17 @@ impl fmt::Display for Ruling {
         match &self.held {
             Side::Block(hash, own) => {
                 write!(f, "block {height} is {}. {}. ", naming.hash, self.certified)?;
-                write!(f, "The node that stopped had {hash} there")?;
+                write!(f, "The halted node had {hash} at that height")?;
                 match own {
-                    Some(own) => write!(f, ", and that is signed as well. {own}")?,
-                    None => f.write_str(", and shows nobody who has signed that")?,
+                    Some(own) => write!(f, ", which is also certified. {own}")?,
+                    None => f.write_str(", without a certificate")?,
                 }
             }
             Side::Result(found) => write!(
                 f,
-                "executing the chain up to block {} gives the state {} and the results {}. {}. The node that stopped \
-                 had found the state {} and the results {}: its copy is damaged, or its program another one",
+                "executing the chain up to block {} gives the state {} and the results {}. {}. The halted \
+                     node computed the state {} and the results {}: its data is corrupt, or it runs a different \
+                     program",
                 executed.height,
                 executed.state_digest,
                 executed.results_chain,
@@ -192,7 +198,7 @@ impl fmt::Display for Ruling {
             )?,
         }
         if self.guilty.is_empty() {
-            return f.write_str(". It proves of nobody that he lied");
+            return f.write_str(". This does not prove that any particular node misbehaved");
         }
         self.guilty.iter().try_for_each(|guilty| write!(f, ". {guilty}"))
     }

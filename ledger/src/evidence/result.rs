@@ -1,7 +1,7 @@
-//! Keeps the lie of a leader about what came of a block: it names another result of execution than a majority does.
+//! Proof that a leader signed a header whose execution result differs from the certified one.
 //!
-//! Invariant: both speak of executing the same blocks, for both headers lead to the last of them; what follows from a
-//! chain is the same for everybody. So also a leader whose history was given up later is not accused.
+//! Both headers must have the last executed block as an ancestor, so both results are for the same blocks. Execution is
+//! deterministic, so this cannot incriminate an honest leader, even one whose branch was later abandoned.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Term};
@@ -13,22 +13,22 @@ use super::{EvidenceFault, Said, SignedHeader};
 use crate::codec;
 use crate::receipt::{Attested, Named, Naming, Voters};
 
-/// A header, and what shows that it names a false result.
+/// A signed header, and proof that its execution result is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FalseResult {
-    /// What the node has signed.
+    /// The header that the accused leader signed.
     pub said: SignedHeader,
-    /// Hash of the last block that was executed, by what this header names.
+    /// The hash of the last executed block: the ancestor of `said` at the height of its execution result.
     pub executed: Hash,
-    /// From that block to the `chain_root` of this header.
+    /// The Merkle path from that block to the `chain_root` of `said`.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_PATH>")]
     pub path: Vec<Hash>,
-    /// From that block to the `chain_root` of the header that names the certified result.
+    /// The Merkle path from that block to the `chain_root` of the header that contains the certified result.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_PATH>")]
     pub naming_path: Vec<Hash>,
-    /// That header, where it is below the certified one.
+    /// The header that contains the certified result, unless that is `certified` itself.
     pub naming: Option<Naming>,
-    /// The header that a majority has signed.
+    /// The header that a majority certified.
     pub certified: Attested,
 }
 
@@ -44,7 +44,7 @@ impl FalseResult {
         self.said.header.executed.height
     }
 
-    /// Whether `voters` have certified another result of the same blocks.
+    /// Checks that a majority, verified starting from `voters`, certified a different result for the same blocks.
     pub(super) fn check_certified(&self, voters: Voters) -> Result<(), EvidenceFault> {
         let (_, certified) = voters.hear(&self.certified)?;
         let naming = certified.naming(self.naming.as_ref())?;
@@ -60,7 +60,7 @@ impl FalseResult {
         said.expect_below(last, &self.path)?;
         naming.expect_below(last, &self.naming_path)?;
         if naming.header.executed.height != self.height() {
-            return Err(EvidenceFault::NoLie("the certified result is that of another height"));
+            return Err(EvidenceFault::NoLie("the certified result is for another height"));
         }
         if naming.header.executed == self.said.header.executed {
             return Err(EvidenceFault::NoLie("the certified result is the same"));

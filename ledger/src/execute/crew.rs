@@ -1,9 +1,11 @@
-//! Keeps running a block by many at once: the crew that does it, and how the work is shared out.
+//! Parallel execution of a block.
 //!
-//! Invariants: the outcome is that of running the block in order, whoever does what and when: transactions run under
-//! the locks of `locks`, keys are loaded before and summed up after all who name them, and sums have no order. Nobody
-//! waits for another's transaction: who finds nothing free to run goes home, and who ends one runs what that sets free.
-//! Leaves what a transaction does to `run`, and making threads to who has them: none are made here.
+//! The effects equal those of sequential execution under any schedule. Transactions run under locks that are granted in
+//! block order. Each key is loaded before its first transaction and added to the state hash after its last one, and
+//! that hash is commutative.
+//!
+//! No thread waits for another's transaction. A thread that finds nothing runnable returns, and a thread that finishes
+//! a transaction runs the ones that this unblocks. The caller provides the threads through [`Parallelism`].
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -15,20 +17,22 @@ use super::sync::{AtomicUsize, Ordering};
 use super::{Remembered, StateView};
 use crate::state::{Digesting, Held, StateKey};
 
-/// Those who execute a block together.
+/// A thread pool on which a block can be executed.
 pub trait Crew: Sync {
-    /// Whether a block with so many operations on so many different keys is worth calling them together for: keys are
-    /// what takes time, and what sets transactions apart. If not, the caller does everything by itself, in order.
+    /// Whether a block with this many distinct keys and operations is worth running in parallel. Keys dominate the cost
+    /// and determine which transactions are independent. If this returns false, the block runs sequentially on the
+    /// calling thread.
     fn worth(&self, keys: usize, operations: usize) -> bool;
 
-    /// Lets one of them lead.
+    /// Runs `lead` on one of the pool's threads and returns its result.
     fn enter<R: Send>(&self, lead: impl FnOnce() -> R + Send) -> R;
 
-    /// Lets the one who leads do a job together with all others who have time, and comes back when all are done.
+    /// Runs `job` on the current thread and on any other available threads of the pool, and returns when all have
+    /// finished. Called from within [`Self::enter`].
     fn share(&self, job: impl Fn() + Sync);
 }
 
-/// No crew but the caller.
+/// A [`Parallelism`] that runs everything on the calling thread.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Alone;
 
@@ -46,19 +50,19 @@ impl Crew for Alone {
     }
 }
 
-/// Keys or ids that are asked for at once.
+/// The number of keys or transaction ids in one read from the [`StateView`].
 const LOAD: usize = 128;
 
-/// A piece of what a block asks a view for, or of the answer.
+/// One batch of a read from the [`StateView`]: either its request or its response.
 enum Piece<V, S> {
     Values(V),
     Seen(S),
 }
 
-/// The value of each of `keys`, and whether each of `ids` was seen.
+/// The prior value of each key, and whether each transaction id is in the replay-protection set.
 pub(super) type Loaded = (Vec<Option<Held>>, Vec<bool>);
 
-/// Asks a view for what a block names, piece by piece.
+/// Reads a block's keys and replay-protection entries in parallel batches.
 pub(super) fn load<V>(
     crew: &impl Crew,
     view: &V,
@@ -86,7 +90,7 @@ where
     Ok(loaded)
 }
 
-/// What `work` makes of each piece, in order.
+/// Applies `work` to each item in parallel and returns the results in input order.
 fn spread<P: Sync, T: Send>(crew: &impl Crew, pieces: &[P], work: impl Fn(&P) -> T + Sync) -> Vec<T> {
     let next = AtomicUsize::new(0);
     let done = Mutex::new(Vec::with_capacity(pieces.len()));
@@ -106,7 +110,7 @@ fn turn<'p, P>(next: &AtomicUsize, pieces: &'p [P]) -> Option<(usize, &'p P)> {
     pieces.get(index).map(|piece| (index, piece))
 }
 
-/// Runs all transactions of a block, each under its locks, and sums up each key when nobody will change it any more.
+/// Runs each transaction under its locks, and adds each key to the state hash once its last transaction has finished.
 pub(super) fn run<'b>(crew: &impl Crew, plan: &Plan<'b>, slots: Vec<Slot<'b>>) -> Ran<'b> {
     let locks = Locks::new(plan.transactions.len(), slots.len(), plan.requests());
     let slots: Vec<Mutex<Slot<'b>>> = slots.into_iter().map(Mutex::new).collect();
@@ -142,14 +146,15 @@ pub(super) fn run<'b>(crew: &impl Crew, plan: &Plan<'b>, slots: Vec<Slot<'b>>) -
     }
 }
 
-/// Slots that many may name: who holds a slot's lock finds its mutex free, but for others who read it too.
+/// Cells shared between threads. The lock table already excludes writers, so only concurrent readers contend for a
+/// mutex.
 impl<'b> Slots<'b> for &[Mutex<Slot<'b>>] {
     fn visit<R>(&mut self, slot: usize, visit: impl FnOnce(&mut Slot<'b>) -> R) -> Option<R> {
         self.get(slot).map(|slot| visit(&mut locked(slot)))
     }
 }
 
-/// A panic is passed on by the crew, so what it left behind is never looked at.
+/// Ignores poisoning: the thread pool propagates the panic, so the inconsistent data is never used.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

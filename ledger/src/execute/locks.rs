@@ -1,23 +1,24 @@
-//! Keeps the lock queues of a block: ordered strict two-phase locking, as bookkeeping that neither waits nor blocks.
+//! The lock table of a block: non-blocking, ordered strict two-phase locking.
 //!
-//! Invariants: every lock has a queue in block order, complete before anything runs; it is granted to the front of its
-//! queue, alone or to all who share it there; it is held until its transaction is over. So a transaction waits for
-//! earlier ones only (no circle of waiting, hence no deadlock, and the first one not done is always free to run), and
-//! those in conflict run in the order of the block. Leaves running them to `crew`; the loom test compiles
-//! this very file with the types of a checker of interleavings.
+//! Each lock has a queue in block order, which is complete before any transaction runs. The lock is granted to the
+//! front of its queue (one writer, or consecutive readers) and held until the transaction finishes. A transaction
+//! therefore waits only for earlier ones. This rules out deadlock, because the first unfinished transaction is always
+//! runnable, and it makes conflicting transactions run in block order.
+//!
+//! The loom test compiles this file with loom's atomics to check all interleavings.
 
 use super::sync::{AtomicUsize, Ordering};
 
 /// How a lock is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Mode {
-    /// Together with others who only read.
+    /// Held together with other readers.
     Shared,
-    /// Alone.
+    /// Held by a single writer.
     Exclusive,
 }
 
-/// Who needs which lock. Transactions and locks are numbered from 0.
+/// A transaction's request for a lock. Transactions and locks are numbered from 0.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Request {
     pub(super) transaction: usize,
@@ -25,33 +26,34 @@ pub(super) struct Request {
     pub(super) mode: Mode,
 }
 
-/// The queue of a lock, a part of [`Locks::queued`].
+/// The queue of one lock: a range of [`Locks::queued`].
 struct Queue {
-    /// How many have the lock and have not given it back.
+    /// The number of transactions that currently hold the lock.
     holders: AtomicUsize,
-    /// Where those begin who have not had it yet. Moved by the one who gives it back last: by one at a time.
+    /// The index of the first request that has not been granted. Only the last holder to release advances it, so there
+    /// are no concurrent updates.
     next: AtomicUsize,
     end: usize,
 }
 
-/// All locks of a block, while it runs.
+/// The lock table for one block.
 pub(super) struct Locks {
-    /// By transaction, in block order.
+    /// All requests, grouped by transaction in block order.
     requests: Vec<Request>,
-    /// Where in `requests` those of each transaction end.
+    /// For each transaction, the end of its range in `requests`.
     ends: Vec<usize>,
-    /// By lock, each in block order.
+    /// All requests, grouped by lock, with each group in block order.
     queued: Vec<Request>,
     queues: Vec<Queue>,
     /// How many of its locks each transaction still waits for.
     waiting: Vec<AtomicUsize>,
-    /// Transactions that wait for none from the beginning, and how many of them were taken.
+    /// The transactions that are runnable from the start. `taken` counts those that threads have claimed.
     free: Vec<usize>,
     taken: AtomicUsize,
 }
 
 impl Locks {
-    /// Queues what a block's transactions need: in block order, each lock once for each transaction.
+    /// Builds the lock queues. `requests` must be in block order, with at most one for each transaction and lock.
     pub(super) fn new(transactions: usize, locks: usize, requests: Vec<Request>) -> Self {
         let mut queued = requests.clone();
         queued.sort_by_key(|request| request.lock); // stable: each queue keeps the order of the block
@@ -95,9 +97,11 @@ impl Locks {
         }
     }
 
-    /// Runs whatever is free to run until there is nothing left to begin here: each transaction of the block once, by
-    /// whichever of the callers comes first, under all its locks. Calls `last` for each lock that nobody will ask for
-    /// any more. When all callers are back, everything has run.
+    /// Runs transactions until none is runnable for this thread. Several threads may call this concurrently; when all
+    /// have returned, every transaction has run exactly once.
+    ///
+    /// `run` is called for a transaction once it holds all its locks. `last` is called for a lock after its final
+    /// release.
     pub(super) fn work(&self, mut run: impl FnMut(usize), mut last: impl FnMut(usize)) {
         let mut ready = Vec::new();
         while let Some(transaction) = ready.pop().or_else(|| self.take()) {
@@ -106,19 +110,19 @@ impl Locks {
         }
     }
 
-    /// A transaction that waited for nothing from the beginning; each is given out once.
+    /// Claims one of the transactions that were runnable from the start.
     fn take(&self) -> Option<usize> {
         self.free.get(self.taken.fetch_add(1, Ordering::Relaxed)).copied()
     }
 
-    /// Gives back all locks of a transaction that is over. What that makes ready is the caller's to run: it is told of
-    /// it alone.
+    /// Releases the locks of a finished transaction. Transactions that become runnable are pushed to `ready`, and the
+    /// caller must run them because no other thread learns of them.
     fn release(&self, transaction: usize, ready: &mut Vec<usize>, last: &mut impl FnMut(usize)) {
         for request in self.requests_of(transaction) {
             let Some(queue) = self.queues.get(request.lock) else {
                 continue;
             };
-            // Acquire and release: whoever is the last to give it back has seen what all before have done under it.
+            // `AcqRel` ensures that the last holder to release sees everything that earlier holders did.
             if queue.holders.fetch_sub(1, Ordering::AcqRel) != 1 {
                 continue;
             }
@@ -147,7 +151,7 @@ impl Locks {
     }
 }
 
-/// Those at the front of a queue who have the lock together: one that writes, or all that read before the next does.
+/// The requests at the front of a queue that are granted together: one writer, or all readers before the next writer.
 fn front(queue: &[Request]) -> &[Request] {
     let shared = queue.iter().take_while(|request| request.mode == Mode::Shared).count();
     queue.get(..shared.max(1)).unwrap_or_default()

@@ -1,8 +1,9 @@
-//! Keeps what one transaction does, and what a block knows of its transactions before any of them runs.
+//! The execution plan of a block, and the logic that runs a single transaction.
 //!
-//! Invariants: [`Plan::settle`] is the one place where a transaction runs, alone or beside others; it touches only the
-//! slots of its own operations. What the state does not decide (expiry, duplicates, who needs which key) is in the
-//! plan. The membership is the same throughout a block, so reading it needs no lock. Leaves the order to its callers.
+//! The plan contains everything that does not depend on key values: expiry, duplicates, and the keys of each
+//! transaction. Sequential and parallel execution both run transactions through [`ExecutionPlan::execute_transaction`],
+//! which touches only the transaction's own keys. The membership is constant within a block, so reading it needs no
+//! lock.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -20,17 +21,17 @@ use crate::result::{Outcome, Reason, TransactionResult};
 use crate::state::{Digesting, Held, StateKey, StoredRef};
 use crate::transaction::SignedTransaction;
 
-/// A key that the block names, while the block runs.
+/// The working state of one key during the execution of a block.
 pub(super) struct Slot<'b> {
     pub(super) key: StateKey,
     pub(super) before: Option<Held>,
-    /// What the last of `written` left.
+    /// The value after the last write in `written`. Meaningless while `written` is empty.
     pub(super) now: Option<StoredRef<'b>>,
     pub(super) written: Vec<Written>,
 }
 
 impl Slot<'_> {
-    /// Those of `keys`, with the value of each.
+    /// Creates a cell for each key, with its value from before the block.
     pub(super) fn all(keys: Vec<StateKey>, values: Vec<Option<Held>>) -> Vec<Self> {
         let slots = keys.into_iter().zip(values);
         let slot = |(key, before)| Self {
@@ -49,7 +50,7 @@ impl Slot<'_> {
         self.now.map(Found::Written)
     }
 
-    /// Takes what the block found out of the sum and puts in what it leaves.
+    /// If the key was written, removes its old value from `difference` and adds its new one.
     pub(super) fn account(&self, digesting: Digesting, difference: &mut LatticeHash) {
         if self.written.is_empty() {
             return;
@@ -63,18 +64,20 @@ impl Slot<'_> {
     }
 }
 
-/// A value as a condition finds it.
+/// The value against which a `require` condition is evaluated.
 #[derive(Clone, Copy)]
 enum Found<'s> {
-    /// From before the block.
+    /// The value from before the block.
     Before(&'s Held),
-    /// Itself, not its stand-in: many small conditions could have one large value hashed again and again.
+    /// A value written in this block. It is compared directly rather than by hash, because otherwise many small
+    /// conditions could force one large value to be hashed repeatedly.
     Written(StoredRef<'s>),
 }
 
-/// The slots of a block, as a transaction may reach them.
+/// Access to a block's key cells by index, with or without a mutex.
 pub(super) trait Slots<'b> {
-    /// What `visit` makes of a slot; every number in a plan is one.
+    /// Calls `visit` on the cell with this index. Returns `None` if it is out of range, which an index from the plan
+    /// never is.
     fn visit<R>(&mut self, slot: usize, visit: impl FnOnce(&mut Slot<'b>) -> R) -> Option<R>;
 }
 
@@ -84,44 +87,44 @@ impl<'b> Slots<'b> for Vec<Slot<'b>> {
     }
 }
 
-/// A transaction that is to run.
+/// A transaction in an execution plan.
 pub(super) struct Planned<'b> {
     transaction: &'b SignedTransaction,
     position: u32,
-    /// Why it fails whatever the state is.
+    /// The reason for failure, if the transaction is expired or a duplicate.
     decided: Option<Reason>,
-    /// Its part of [`Plan::operands`].
+    /// The transaction's range of [`ExecutionPlan::operands`].
     operands: Range<usize>,
 }
 
-/// What came of a transaction.
+/// The result of a transaction, with its Merkle leaf.
 pub(super) struct Settled {
     pub(super) result: TransactionResult,
     pub(super) leaf: Hash,
 }
 
-/// What came of a block's transactions.
+/// The output of running all transactions of a block.
 pub(super) struct Ran<'b> {
     pub(super) settled: Vec<Settled>,
     pub(super) slots: Vec<Slot<'b>>,
     pub(super) difference: LatticeHash,
 }
 
-/// A write of a transaction that may still fail.
+/// A buffered write, which takes effect only if its transaction succeeds.
 pub(super) struct Pending<'b> {
     slot: usize,
     operation: u32,
     value: Option<StoredRef<'b>>,
 }
 
-/// All that is known of a block before it runs.
+/// Everything that is known about a block before its transactions run.
 pub(super) struct Plan<'b> {
     height: Height,
     time: TimeMs,
     pub(super) digesting: Digesting,
     membership: &'b Membership,
     pub(super) transactions: Vec<Planned<'b>>,
-    /// Slot of each operation of the block, in order.
+    /// For each operation of the block, in order, the index of its key's cell.
     operands: Vec<usize>,
     /// [`super::Effects::first`].
     pub(super) first: Vec<u32>,
@@ -129,7 +132,7 @@ pub(super) struct Plan<'b> {
     pub(super) expired: Vec<u32>,
 }
 
-/// The keys that a block names, sorted, each once; and which of them each operation names, in order.
+/// Returns the block's distinct keys in sorted order, and for each operation the index of its key in that list.
 pub(super) fn keys(block: &Block) -> (Vec<StateKey>, Vec<usize>) {
     let operations = block.transactions().iter().flat_map(|tx| &tx.body().operations);
     let mut named: Vec<(&Operation, usize)> = operations.zip(0..).collect();
@@ -149,7 +152,7 @@ pub(super) fn keys(block: &Block) -> (Vec<StateKey>, Vec<usize>) {
     (keys, operands)
 }
 
-/// The order of the keys of two operations: that of [`StateKey`].
+/// Compares the keys of two operations in the order of [`StateKey`].
 fn in_store(a: &Operation, b: &Operation) -> Ordering {
     let (left, right) = (a.namespace().as_str(), b.namespace().as_str());
     let namespaces = left.len().cmp(&right.len()).then_with(|| left.cmp(right));
@@ -157,7 +160,8 @@ fn in_store(a: &Operation, b: &Operation) -> Ordering {
 }
 
 impl<'b> Plan<'b> {
-    /// Decides what the state does not. `operands` are of [`keys`]; `ids` and `seen` are of the transactions.
+    /// Plans a block and marks expired and duplicate transactions. `operands` comes from [`collect_keys`]. `ids` and
+    /// `seen` have one entry for each transaction.
     pub(super) fn new(
         block: &'b Block,
         membership: &'b Membership,
@@ -206,7 +210,8 @@ impl<'b> Plan<'b> {
         None
     }
 
-    /// The locks that each transaction needs, in order: its keys, once each, alone where it writes.
+    /// The lock requests of all transactions that need to run, in block order. A transaction requests each of its keys
+    /// once, exclusively if it writes the key.
     pub(super) fn requests(&self) -> Vec<Request> {
         let mut requests: Vec<Request> = Vec::with_capacity(self.operands.len());
         let running = self
@@ -237,7 +242,7 @@ impl<'b> Plan<'b> {
         self.operands.get(planned.operands.clone()).unwrap_or_default()
     }
 
-    /// Runs a transaction on slots that nobody else changes meanwhile. `pending` is empty room.
+    /// Executes one transaction. No other thread may modify its keys meanwhile. `pending` is a reusable scratch buffer.
     pub(super) fn settle(
         &self,
         planned: &Planned<'b>,
@@ -259,7 +264,7 @@ impl<'b> Plan<'b> {
         }
     }
 
-    /// The checks from [`Reason::ExpiryTooFar`] on, then the operations.
+    /// Runs the checks from [`Reason::ExpiryTooFar`] onwards, and then the operations.
     fn run(
         &self,
         planned: &Planned<'b>,
@@ -317,7 +322,7 @@ impl<'b> Planned<'b> {
     }
 }
 
-/// Whether each id stands earlier in the block. It does not matter what came of it there.
+/// Returns, for each id, whether it also occurs earlier in the block, with any outcome.
 fn again(ids: &[Remembered]) -> Vec<bool> {
     let mut sorted: Vec<(&Remembered, usize)> = ids.iter().zip(0..).collect();
     sorted.sort_unstable_by_key(|(entry, at)| (entry.id, *at));
@@ -333,7 +338,7 @@ fn again(ids: &[Remembered]) -> Vec<bool> {
     again
 }
 
-/// Leaves of the requests from `from` on the strongest for each lock.
+/// Deduplicates `requests[from..]`, keeping the strongest mode for each lock.
 fn once_each(requests: &mut Vec<Request>, from: usize) {
     if requests.len().saturating_sub(from) < 2 {
         return;
@@ -344,7 +349,7 @@ fn once_each(requests: &mut Vec<Request>, from: usize) {
     requests.append(&mut own);
 }
 
-/// What the running transaction finds in a slot: its own writes first.
+/// Evaluates `judge` on a key's current value, taking the transaction's own buffered writes into account.
 fn sees<'b>(
     slot: usize,
     slots: &mut impl Slots<'b>,

@@ -1,7 +1,7 @@
-//! Keeps how the chain of a store comes into an export.
+//! Reading a store's chain for export.
 //!
-//! Invariants: nothing is written into the copy; what is exported is final as far as the copy knows, every block of it
-//! is there and follows on the one before. Leaves signatures, results and state to whoever verifies the export.
+//! The store is opened read-only. Only blocks that it knows to be committed are exported, and they must form a chain
+//! without gaps. Signatures, results and state are checked when the export is verified, not here.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,57 +17,57 @@ use crate::result::Outcome;
 use crate::store::{BlockDamage, OpenError, Store, StoreError};
 use crate::verify::{self, Finding, Refusal, VerifyError};
 
-/// A copy whose chain can be exported.
+/// A read-only store whose chain can be exported.
 pub struct Chain {
     store: Store,
     last: BlockId,
-    /// The newest one, which no block may carry yet.
+    /// The newest certificate, which may not be included in any block yet.
     certificate: Option<Certificate>,
-    /// Where the database writes what it has to say.
+    /// A temporary directory for RocksDB's own log files.
     _scratch: TempDir,
 }
 
-/// Why the chain of a copy cannot be exported.
+/// The reason why a store's chain cannot be exported.
 #[derive(Debug, thiserror::Error)]
 pub enum ChainError {
-    /// There is no copy, or it cannot be used now.
+    /// The path has no store, or the store cannot be used at the moment.
     #[error(transparent)]
     Place(VerifyError),
-    /// It is damaged beyond reading.
+    /// The store is too corrupt to read.
     #[error("{0}")]
     Damaged(Finding),
-    /// It does not open.
+    /// The store cannot be opened or read.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The system gave no room for what the database writes beside it.
+    /// The temporary directory for RocksDB could not be created.
     #[error("the scratch directory cannot be used: {0}")]
     Scratch(io::Error),
     /// Old transactions were pruned.
     #[error("the transactions of the blocks below {from} are not in this copy: its node has pruned them")]
     Pruned {
-        /// The first block that has them.
+        /// The lowest height whose transactions are still stored.
         from: Height,
     },
-    /// The node passed over blocks, and had not fetched all of them yet.
-    #[error("blocks {first} to {last} are not in this copy: its node had yet to fetch them from others")]
+    /// The node joined from a snapshot and has not finished backfilling.
+    #[error("blocks {first} to {last} are not in this copy: its node had not finished fetching them from its peers")]
     Gap {
-        /// The first of them.
+        /// The first missing height.
         first: Height,
-        /// The last of them.
+        /// The last missing height.
         last: Height,
     },
-    /// The chain is shorter than what is known of it.
-    #[error("the copy ends at block {tip}, but knows that block {known} is final: its end is lost")]
+    /// The chain ends below a height that the store records as committed.
+    #[error("the copy ends at block {tip}, but records block {known} as final: the end of its chain is lost")]
     Truncated {
-        /// The last block.
+        /// The height of the last stored block.
         tip: Height,
-        /// The last one that is known to be final.
+        /// The greatest height that the store records as committed.
         known: Height,
     },
-    /// A majority has signed another block than the one that is there.
-    #[error("the copy has another block {height} than the one that a majority has signed")]
+    /// A stored block differs from the one that the newest certificate is for.
+    #[error("block {height} of this copy differs from the one that a majority certified")]
     OtherBlock {
-        /// Its height.
+        /// The height of the conflicting block.
         height: Height,
     },
 }
@@ -79,10 +79,10 @@ impl From<StoreError> for ChainError {
 }
 
 impl Chain {
-    /// Opens the copy in `dir`: a stopped node's directory, its data directory, or a backup.
+    /// Opens the store in `dir`, which may be a stopped node's directory, its data directory, or a backup.
     ///
     /// # Errors
-    /// Where there is none, or not all of its chain.
+    /// If there is no usable store, or its chain is incomplete.
     pub fn open(dir: &Path) -> Result<Self, ChainError> {
         let place = verify::find(dir).map_err(|refusal| match refusal {
             Refusal::Error(error) => ChainError::Place(error),
@@ -115,13 +115,14 @@ impl Chain {
         })
     }
 
-    /// The last block that is known to be final: the last one of the export.
+    /// The last block known to be committed, with which the export ends.
     #[must_use]
     pub const fn last(&self) -> BlockId {
         self.last
     }
 
-    /// What the export holds, in order: all blocks, the one that the newest certificate is of with that.
+    /// Iterates over the blocks to export, in order. The newest certificate is yielded with the block that it
+    /// certifies.
     #[must_use]
     pub fn blocks(&self) -> Blocks<'_> {
         Blocks {
@@ -131,27 +132,27 @@ impl Chain {
         }
     }
 
-    /// What came of the transactions of a block; none where the copy has not executed it.
+    /// The outcomes of a block's transactions, or `None` if the store has not executed the block.
     ///
     /// # Errors
-    /// Where the record is damaged.
+    /// If the record is corrupt.
     pub fn outcomes(&self, height: Height) -> Result<Option<Vec<Outcome>>, StoreError> {
         let results = self.store.view()?.results(height)?;
         Ok(results.map(|results| results.outcomes))
     }
 }
 
-/// The chain of a copy, read as it is asked for. Ends with the first error.
+/// An iterator that reads a store's blocks in batches. It ends after the first error.
 pub struct Blocks<'s> {
     chain: &'s Chain,
-    /// Blocks that were read already.
+    /// The blocks that have been read but not yet yielded.
     run: VecDeque<Block>,
-    /// The height after those; none at the end.
+    /// The next height to read, or `None` at the end.
     next: Option<Height>,
 }
 
 impl Blocks<'_> {
-    /// Reads blocks from `first` on.
+    /// Reads a batch of blocks starting at `first`.
     fn read(&mut self, first: Height) -> Result<(), StoreError> {
         let last = self.chain.last.height;
         let (_, blocks) = self.chain.store.blocks(first, last, RUN_BYTES)?;

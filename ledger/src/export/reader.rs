@@ -1,8 +1,8 @@
-//! Keeps the way back from the bytes of an export to its blocks.
+//! A streaming reader for exports.
 //!
-//! Invariants: no more is held in memory than two records, whatever a length says; blocks come in order, and nothing
-//! comes after the end or an error. An error says up to where the export is whole. Bodies are not looked at: whoever
-//! takes a block opens it, on as many threads as there are.
+//! The reader holds at most two records in memory, and limits their size regardless of the lengths in the file. It
+//! yields blocks in order and stops at the end marker or the first error, which reports the last intact block. Bodies
+//! are left encoded so that the caller can decode them in parallel.
 
 use std::io::{self, BufReader, Read};
 
@@ -16,13 +16,12 @@ use crate::certificate::Certificate;
 use crate::codec::{self, DecodeError};
 use crate::limits::{MAX_CERTIFICATE_BYTES, MAX_EXPORT_RECORD_BYTES, MAX_HEADER_BYTES};
 
-/// So much is asked of the input at a time.
 const PIECE_BYTES: usize = 256 * 1024;
 
-/// A block as it stands in an export: only its header was read.
+/// A block read from an export, with its body not yet decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exported {
-    /// Which block it says to be.
+    /// The block's id, computed from its header.
     pub id: BlockId,
     /// The encoded header.
     pub header: Vec<u8>,
@@ -30,108 +29,110 @@ pub struct Exported {
     pub signature: Option<Signature>,
     /// The encoded body.
     pub body: Vec<u8>,
-    /// What stands behind it, and names it.
+    /// The certificate for this block, if one follows it in the export. It has not been verified.
     pub certificate: Option<Certificate>,
 }
 
 impl Exported {
-    /// Reads the block.
+    /// Decodes the block.
     ///
     /// # Errors
-    /// Where it is not well-formed.
+    /// If the block is malformed.
     pub fn open(self) -> Result<Block, BlockError> {
         Block::from_parts(self.header, self.signature, self.body)
     }
 }
 
-/// Reads an export, block for block.
+/// Reads the blocks of an export, one at a time.
 pub struct Reader<R> {
     input: BufReader<R>,
-    /// The last block.
+    /// The last block that was read.
     last: Option<BlockId>,
-    /// What was read to see whether it is a certificate, and is none.
+    /// A record that was read ahead in search of a certificate, and turned out to be something else.
     next: Option<Result<Record, ExportError>>,
-    /// Where the record begins that was read last.
+    /// The byte offset of the last record that was read.
     begins: u64,
-    /// How many bytes were read.
+    /// The number of bytes read so far.
     read: u64,
     ended: bool,
 }
 
-/// Why an export could not be read to its end.
+/// An error in reading an export.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
-    /// It does not begin like one.
+    /// The input does not start with the title line of an export.
     #[error(
-        "the file does not begin with 'quipu-export 1': it is no export, or one of another version of this program"
+        "the file does not begin with 'quipu-export 1': it is not an export, or was written by another \
+             version of Quipu"
     )]
     Title,
-    /// It is for other programs to read.
+    /// The input looks like an NDJSON export, which cannot be verified.
     #[error(
-        "the file looks like an export of the format 'ndjson', which proves nothing: give one of the format 'blocks'"
+        "the file looks like an export in the format 'ndjson', which cannot be verified: use one in the \
+             format 'blocks'"
     )]
     Lines,
-    /// It ends without its end.
-    #[error("the export was cut off: {}", whole(*.last))]
+    /// The input ends before the end marker.
+    #[error("the export is truncated: {}", whole(*.last))]
     Cut {
-        /// The last block that is there.
+        /// The last complete block, if any.
         last: Option<BlockId>,
     },
-    /// What stands there does not belong there.
+    /// A record is invalid or out of place.
     #[error("{fault} (in the record at byte {begins}; {})", whole(*.last))]
     Fault {
-        /// Where the record begins.
+        /// The byte offset of the record.
         begins: u64,
-        /// The last block before it.
+        /// The last complete block, if any.
         last: Option<BlockId>,
-        /// What is wrong with it.
+        /// Why the record is invalid.
         fault: ExportFault,
     },
-    /// The input failed: says nothing about the export.
+    /// Reading the input failed. The export itself may be intact.
     #[error("the export cannot be read: {0}")]
     Input(io::Error),
 }
 
-/// What is wrong with a record.
+/// The reason why a record of an export is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExportFault {
-    /// It cannot be read, or is longer than any.
-    #[error("there is no sound record: {0}")]
+    /// The record is malformed or too long.
+    #[error("invalid record: {0}")]
     Record(#[from] DecodeError),
-    /// It holds no block.
-    #[error("there is no sound block: {0}")]
+    /// The record contains a malformed block.
+    #[error("invalid block: {0}")]
     Block(#[from] BlockError),
-    /// Blocks are left out, doubled or out of order.
-    #[error("there stands block {found}, where block {expected} belongs")]
+    /// Blocks are missing, duplicated or out of order.
+    #[error("found block {found} instead of block {expected}")]
     Order {
-        /// The one that is there.
+        /// The height of the block in the record.
         found: Height,
-        /// The next one.
+        /// The height that should come next.
         expected: Height,
     },
-    /// A certificate that is not of the block before it, or a second one of it.
-    #[error("there stands a certificate that does not belong to the block before it")]
+    /// A certificate is not for the preceding block, or is the second one for it.
+    #[error("unexpected certificate: it is a duplicate, or is not for the preceding block")]
     Certificate,
-    /// The end names another block than the last one.
-    #[error("the end names another block than the last one")]
+    /// The end marker does not identify the last block.
+    #[error("the end marker does not match the last block")]
     End,
-    /// Something stands behind the end.
-    #[error("something follows on the end")]
+    /// There is data after the end marker.
+    #[error("unexpected data after the end marker")]
     BehindEnd,
 }
 
 fn whole(last: Option<BlockId>) -> String {
     last.map_or_else(
-        || "it holds no whole block".to_owned(),
-        |last| format!("it is whole up to block {}", last.height),
+        || "it contains no complete block".to_owned(),
+        |last| format!("it is intact up to block {}", last.height),
     )
 }
 
 impl<R: Read> Reader<R> {
-    /// Begins to read.
+    /// Creates a reader and checks the export's title line.
     ///
     /// # Errors
-    /// Where it is no export.
+    /// If the input is not an export or cannot be read.
     pub fn begin(input: R) -> Result<Self, ExportError> {
         let mut reader = Self {
             input: BufReader::with_capacity(PIECE_BYTES, input),
@@ -150,13 +151,13 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// How many bytes were read.
+    /// The number of bytes read so far.
     #[must_use]
     pub const fn read(&self) -> u64 {
         self.read
     }
 
-    /// The next block; none at the end.
+    /// Reads the next block and its certificate. Returns `None` at the end marker.
     fn block(&mut self) -> Result<Option<Exported>, ExportError> {
         let bytes = match self.next.take().unwrap_or_else(|| self.record())? {
             Record::Block(bytes) => bytes,
@@ -176,7 +177,7 @@ impl<R: Read> Reader<R> {
         Ok(Some(block))
     }
 
-    /// Takes a record for the next block.
+    /// Decodes a block's header and checks that it has the next height.
     fn judge(&self, bytes: &[u8]) -> Result<Exported, ExportFault> {
         let (header, signature, body) = Block::split(bytes)?;
         let Header { height, term, .. } = codec::decode(&header, MAX_HEADER_BYTES)?;
@@ -195,7 +196,7 @@ impl<R: Read> Reader<R> {
         })
     }
 
-    /// The end must name the last block, and be the end.
+    /// Checks that the end marker identifies the last block and that nothing follows it.
     fn end(&mut self, height: Height, hash: Hash) -> Result<(), ExportError> {
         if self.last.map(|last| (last.height, last.hash)) != Some((height, hash)) {
             return Err(self.fault(ExportFault::End));
@@ -207,7 +208,6 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// Reads a record.
     fn record(&mut self) -> Result<Record, ExportError> {
         self.begins = self.read;
         let length = usize::try_from(self.length()?).unwrap_or(usize::MAX);
@@ -218,7 +218,7 @@ impl<R: Read> Reader<R> {
         let mut bytes = Vec::new();
         self.fill(&mut bytes, length)?;
         let record = codec::decode(&bytes, cap).map_err(|error| self.fault(error.into()))?;
-        // Its number takes one byte.
+        // One extra byte for the variant tag.
         let cap = MAX_CERTIFICATE_BYTES.saturating_add(1);
         if matches!(record, Record::Certificate(_)) && length > cap {
             return Err(self.fault(DecodeError::TooLong { length, cap }.into()));
@@ -226,19 +226,19 @@ impl<R: Read> Reader<R> {
         Ok(record)
     }
 
-    /// Reads the length of a record.
+    /// Reads a record's varint length prefix.
     fn length(&mut self) -> Result<u32, ExportError> {
         let mut bytes = Vec::with_capacity(5);
         loop {
             self.fill(&mut bytes, 1)?;
-            // A number of 32 bits has at most five bytes.
+            // A 32-bit varint has at most five bytes.
             if bytes.last().is_some_and(|byte| byte & 0x80 == 0) || bytes.len() == 5 {
                 return codec::decode(&bytes, 5).map_err(|error| self.fault(error.into()));
             }
         }
     }
 
-    /// Adds the next `count` bytes to `bytes`.
+    /// Appends the next `count` bytes of the input to `bytes`.
     fn fill(&mut self, bytes: &mut Vec<u8>, count: usize) -> Result<(), ExportError> {
         let wanted = u64::try_from(count).unwrap_or(u64::MAX);
         match self.input.by_ref().take(wanted).read_to_end(bytes) {
@@ -260,7 +260,7 @@ impl<R: Read> Reader<R> {
     }
 }
 
-/// Ends after the end of the export, or with the first error.
+/// The iterator ends at the end marker or after the first error.
 impl<R: Read> Iterator for Reader<R> {
     type Item = Result<Exported, ExportError>;
 

@@ -1,7 +1,6 @@
-//! Keeps how an export is verified, and how it becomes a backup.
+//! Verification of an export, and its conversion into a backup.
 //!
-//! Invariant: there is a backup only where nothing is wrong with the export. Leaves every verdict on blocks to
-//! `crate::verify`, and removing what was made in vain to the caller.
+//! A backup is created only if the export verifies. After a failure, the caller must remove the partial output.
 
 use std::fs;
 use std::io::Read;
@@ -17,11 +16,11 @@ use crate::verify::{
     self, Finding, Kind, Level, Place, Progress, RawBlock, Report, Source, Step, VerifyError, VerifyOptions,
 };
 
-/// Verifies an export against the block that its genesis file makes. It has `length` bytes, as far as is known: for the
-/// progress only.
+/// Verifies an export against the genesis block. `length` is the input's size in bytes, if known, and is used only to
+/// report progress.
 ///
 /// # Errors
-/// Where it is no export, the input fails, or as [`verify::run_source`].
+/// If the input is not an export or cannot be read, or if [`verify::run_source`] fails.
 pub fn verify(
     (input, length): (impl Read, u64),
     genesis: &Block,
@@ -37,10 +36,11 @@ pub fn verify(
     }
 }
 
-/// Lets `reader` have the blocks of an export, whatever it wants of them; a finding where they are of another network.
+/// Calls `reader` with the export's blocks as a [`Source`]. Returns a finding instead if the export belongs to another
+/// network.
 ///
 /// # Errors
-/// Where it is no export, or the input fails.
+/// If the input is not an export or cannot be read.
 pub fn read<T>(
     (input, length): (impl Read, u64),
     genesis: &Block,
@@ -54,12 +54,13 @@ pub fn read<T>(
     blocks.end(made).map(Ok)
 }
 
-/// [`verify()`], and makes a backup of the chain in `dir`, an empty folder: `import` stands for the node that made it,
-/// and its store is nobody's until a node is made of it. Where something is wrong with the export, there is no
-/// manifest, and what lies there is of no use.
+/// Verifies an export like [`verify()`], and builds a backup from it in the empty directory `dir`.
+///
+/// The manifest gives `import` as the node name, and the store belongs to no node until it is restored. If verification
+/// fails, no manifest is written and the caller should discard `dir`.
 ///
 /// # Errors
-/// As [`verify()`], or where the backup cannot be written.
+/// The errors of [`verify()`], or if the backup cannot be written.
 pub fn import(
     (input, length): (impl Read, u64),
     genesis: &Block,
@@ -81,7 +82,7 @@ pub fn import(
     Ok(report)
 }
 
-/// Makes the store in `made` that of the backup in `dir`, without what the database keeps for itself.
+/// Turns the store in `made` into the backup in `dir`. A checkpoint is used to leave out RocksDB's working files.
 fn keep(made: &Path, dir: &Path, progress: &mut dyn FnMut(Progress)) -> Result<(), BackupError> {
     let store = Store::open(made)?;
     store.checkpoint(&dir.join(STORE_DIR)).map_err(OpenError::from)?;
@@ -97,19 +98,19 @@ fn keep(made: &Path, dir: &Path, progress: &mut dyn FnMut(Progress)) -> Result<(
     Ok(())
 }
 
-/// The blocks of an export, as verification asks for them.
+/// An adapter that supplies an export's blocks to the verifier.
 struct Blocks<R> {
     reader: Reader<R>,
-    /// Block 0, until it is asked for.
+    /// The genesis block, read ahead to check the network.
     first: Option<Result<Exported, ExportError>>,
     length: u64,
     count: u64,
-    /// Why nothing more can be read, where that says nothing about the export.
+    /// An I/O error of the input. It is reported as an error, not as a finding about the export.
     failed: Option<ExportError>,
 }
 
 impl<R: Read> Blocks<R> {
-    /// Begins to read; a finding where the export is not of this network.
+    /// Starts reading. Returns a finding if the export belongs to another network.
     fn begin(input: R, length: u64, genesis: &Block) -> Result<Result<Self, Finding>, VerifyError> {
         let mut reader = Reader::begin(input).map_err(VerifyError::Export)?;
         let first = reader.next();
@@ -127,7 +128,7 @@ impl<R: Read> Blocks<R> {
         }))
     }
 
-    /// What was made of them, unless the input has failed.
+    /// Returns `made`, unless the input failed with an I/O error.
     fn end<T>(self, made: T) -> Result<T, VerifyError> {
         self.failed.map_or(Ok(made), |error| Err(VerifyError::Export(error)))
     }
@@ -158,12 +159,12 @@ impl<R: Read> Source for Blocks<R> {
         Err(finding)
     }
 
-    /// Who exports goes no further than what is final.
+    /// An export contains only committed blocks.
     fn committed(&self) -> Height {
         Height(self.count.saturating_sub(1))
     }
 
-    /// As many as there will be if the others are as long as those that were read.
+    /// Estimates the total number of blocks from the average size of those read so far.
     fn count(&self) -> u64 {
         let (length, count) = (u128::from(self.length), u128::from(self.count));
         let all = length.saturating_mul(count).checked_div(u128::from(self.reader.read()));

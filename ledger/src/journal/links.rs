@@ -1,8 +1,8 @@
-//! Keeps how the chain of keys changes with a block: which entries its writes append.
+//! Computation of the journal entries that a block appends, which maintain the sorted list of next keys.
 //!
-//! Invariants: the outcome depends on the state before the block and on what it left of each key, not on the order of
-//! writes within the block. Keys are taken in order, so whatever follows touches only the last entry that still holds:
-//! the entries come out sorted, and a run of neighbours asks the state for one of them. Leaves the trees to `pieces`.
+//! The entries depend only on the prior state and each key's final value, not on the order of writes within the block.
+//! Keys are processed in ascending order, so an insertion or deletion can only modify the last active entry produced so
+//! far. The output is therefore sorted, and a run of adjacent keys needs only one predecessor lookup.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -14,25 +14,25 @@ use crate::execute::Change;
 use crate::operation::Version;
 use crate::state::{StateKey, value_hash};
 
-/// The current entries before a block.
+/// Lookup of the journal's active entries as they are before a block.
 pub trait Places {
-    /// Why they could not be read.
+    /// The error returned if a read fails.
     type Error;
 
-    /// The entry of each of `keys`, in order. Asked only for keys that have a value.
+    /// Returns the active entry of each key, in order. Called only with keys that exist.
     ///
     /// # Errors
-    /// Where an entry cannot be read.
+    /// If an entry cannot be read.
     fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<Place>>, Self::Error>;
 
-    /// The last entry below `key`, which may be the one before all keys.
+    /// Returns the greatest key less than `key`, and its active entry. The key is `None` for the sentinel.
     ///
     /// # Errors
-    /// Where an entry cannot be read.
+    /// If an entry cannot be read.
     fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, Place), Self::Error>;
 }
 
-/// The current entries in memory, as a simulation has them; in order of keys, the one before all keys first.
+/// An in-memory [`ActiveEntries`] for simulations.
 #[derive(Clone, Debug)]
 pub struct Current(BTreeMap<Option<StateKey>, Place>);
 
@@ -44,7 +44,7 @@ impl Default for Current {
 }
 
 impl Current {
-    /// Takes note of entries, of which the first has the index `from`.
+    /// Applies newly appended entries. `from` is the journal index of the first one.
     pub(super) fn follow(&mut self, from: u64, entries: &[Entry]) {
         for (entry, index) in entries.iter().zip(from..) {
             if entry.holds() {
@@ -69,15 +69,15 @@ impl Places for Current {
 
     fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, Place), Infallible> {
         let below = self.0.range(..Some(key.clone())).next_back();
-        let (key, place) = below.unwrap_or_else(|| unreachable!("the one before all keys is always there"));
+        let (key, place) = below.unwrap_or_else(|| unreachable!("the sentinel entry always exists"));
         Ok((key.clone(), place.clone()))
     }
 }
 
-/// The entries that a block appends, in order, for what its transactions changed.
+/// Computes the entries that the block at `height` appends, in key order. `changes` must be sorted by key.
 ///
 /// # Errors
-/// Only those of `places`.
+/// Only if `places` fails.
 pub fn entries<P: Places>(places: &mut P, height: Height, changes: &[Change<'_>]) -> Result<Vec<Entry>, P::Error> {
     let known = changes.iter().filter(|change| change.before.is_some());
     let known: Vec<&StateKey> = known.map(|change| &change.key).collect();
@@ -95,12 +95,12 @@ pub fn entries<P: Places>(places: &mut P, height: Height, changes: &[Change<'_>]
     Ok(links.entries)
 }
 
-/// The part of the chain that a block changes.
+/// Accumulates the entries of one block.
 struct Links<'p, P> {
     places: &'p mut P,
     height: Height,
     entries: Vec<Entry>,
-    /// The last of `entries` that holds.
+    /// The index of the last active entry in `entries`.
     last: Option<usize>,
 }
 
@@ -116,7 +116,7 @@ impl<P: Places> Links<'_, P> {
                 (None, self.height)
             }
             (None, true) => (self.follow(key, Some(key.clone()))?, self.height),
-            // Written and deleted again within the block.
+            // The key exists neither before nor after the block.
             (None, false) => return Ok(()),
         };
         let position = change.written.last().map_or(0, |written| written.position);
@@ -136,7 +136,7 @@ impl<P: Places> Links<'_, P> {
         Ok(())
     }
 
-    /// Lets `next` follow on the key below `key`. Gives the one that did before.
+    /// Sets the successor of `key`'s predecessor to `next`, and returns its previous successor.
     fn follow(&mut self, key: &StateKey, next: Option<StateKey>) -> Result<Option<StateKey>, P::Error> {
         let reaches = |entry: &Entry| entry.link.next.as_ref().is_none_or(|next| next >= key);
         let last = self.last.and_then(|last| self.entries.get(last));

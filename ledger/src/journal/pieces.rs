@@ -1,8 +1,8 @@
-//! Keeps the journal's two trees: over all entries, which only grows, and over their bits, which fall.
+//! The journal's two Merkle trees: an append-only tree over all entries, and a mutable tree over their active bits.
 //!
-//! Invariants: a piece has [`PIECE`] entries, a power of two, so the root of a full piece is a node of the tree; of the
-//! entries themselves nothing is kept in memory but the right edge. A bit is set while its entry holds; bits beyond the
-//! last entry are not. In memory, an entry takes half a byte. Leaves the pieces' bytes on disk to `store`.
+//! Entries are grouped into subtrees of [`SUBTREE_ENTRIES`]. That is a power of two, so the root of a full subtree is a
+//! node of the entry tree. Memory holds the subtrees' roots and bits and the right edge of the entry tree, but not the
+//! entries, which comes to about half a byte for each entry. Bits beyond the last entry are zero.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +11,17 @@ use quipu_crypto::merkle::{self, Frontier, Tree};
 
 use super::{Current, Entry};
 
-/// Entries in a piece.
+/// The number of journal entries in a full subtree.
 pub const PIECE: u64 = 256;
-/// Bytes that have a bit for each of them.
+/// The size of a subtree's bitmap in bytes.
 const BITS: usize = 32;
 
-/// What is kept of a piece of the journal beside its entries.
+/// The active bits and Merkle root of one fixed-size group of journal entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// Which of its entries hold: that of index `i` in the piece has bit `i % 8`, the lowest first, of byte `i / 8`.
+    /// The active bits. Entry `i` of the subtree has bit `i % 8` (least significant first) of byte `i / 8`.
     pub bits: [u8; BITS],
-    /// The root over its entries, once it is full; zero before.
+    /// The Merkle root of the entries, or zero until the subtree is full.
     pub root: Hash,
 }
 
@@ -38,7 +38,7 @@ impl Piece {
     /// Length of [`Self::to_bytes`].
     pub const LENGTH: usize = BITS + HASH_LENGTH;
 
-    /// The bits, then the root.
+    /// Encodes the subtree as its bits followed by its root.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; Self::LENGTH] {
         let mut bytes = [0; Self::LENGTH];
@@ -48,7 +48,7 @@ impl Piece {
         bytes
     }
 
-    /// Reads [`Self::to_bytes`].
+    /// Decodes the output of [`Self::to_bytes`]. Returns `None` if the length is wrong.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (bits, root) = bytes.split_first_chunk::<BITS>()?;
@@ -56,20 +56,20 @@ impl Piece {
         Some(Self { bits: *bits, root })
     }
 
-    /// Its leaf in the tree of bits.
+    /// Computes the leaf of a subtree's bitmap in the tree of active bits.
     #[must_use]
     pub fn leaf(bits: &[u8; BITS]) -> Hash {
         merkle::leaf(Context::JournalBits, bits)
     }
 
-    /// Whether the entry of this index in the piece holds.
+    /// Whether the entry at `index` is active. `index` is taken modulo the subtree size.
     #[must_use]
     pub fn holds(bits: &[u8; BITS], index: u64) -> bool {
         let (byte, mask) = place(index);
         bits.get(byte).is_some_and(|byte| byte & mask != 0)
     }
 
-    /// Says of the entry of this index in the piece whether it holds.
+    /// Sets or clears the active bit of the entry at `index`.
     pub(crate) fn mark(&mut self, index: u64, holds: bool) {
         let (byte, mask) = place(index);
         if let Some(byte) = self.bits.get_mut(byte) {
@@ -78,20 +78,20 @@ impl Piece {
     }
 }
 
-/// The byte and the bit in it of an entry.
+/// The byte offset and bit mask of an entry in its subtree's bitmap.
 fn place(index: u64) -> (usize, u8) {
     let within = index.rem_euclid(PIECE);
     let byte = usize::try_from(within.div_euclid(8)).unwrap_or(usize::MAX);
     (byte, 1 << within.rem_euclid(8))
 }
 
-/// The number of a piece, and where an entry stands in it.
+/// Splits a journal index into a subtree number and an offset within that subtree.
 pub(crate) const fn piece_of(index: u64) -> (u64, u64) {
     (index.div_euclid(PIECE), index.rem_euclid(PIECE))
 }
 
-/// What stands for the whole journal in the executed quadruple: how many entries it has, the root over them, and the
-/// root over their bits.
+/// Computes the `state_root` of an execution commitment from the number of journal entries, the root of the entry tree,
+/// and the root of the tree of active bits.
 #[must_use]
 pub fn state_root(size: u64, entries: &Hash, bits: &Hash) -> Hash {
     Hash::of(
@@ -100,20 +100,20 @@ pub fn state_root(size: u64, entries: &Hash, bits: &Hash) -> Hash {
     )
 }
 
-/// The two trees of the journal, up to the last executed block.
+/// The in-memory part of the journal's two Merkle trees, as of the last executed block.
 #[derive(Clone, Debug)]
 pub struct Journal {
     pieces: Vec<Piece>,
-    /// Over the roots of full pieces.
+    /// The Merkle frontier over the roots of the full subtrees.
     full: Frontier,
-    /// Over the entries after them.
+    /// The Merkle frontier over the entries of the last, partial subtree.
     open: Frontier,
     bits: Tree,
     size: u64,
 }
 
 impl Default for Journal {
-    /// After block 0: with the entry from before all keys to the end.
+    /// The journal after the genesis block, which contains only the sentinel entry.
     fn default() -> Self {
         let mut journal = Self::restore(Vec::new(), Frontier::new());
         let first = Entry::first();
@@ -123,8 +123,8 @@ impl Default for Journal {
 }
 
 impl Journal {
-    /// Takes up a journal where it was left: all its pieces, and the tree over the entries in the last one, where that
-    /// is not full.
+    /// Rebuilds a journal from all its stored subtrees. `open` is the frontier over the entries of the last subtree,
+    /// and is empty if that subtree is full.
     #[must_use]
     pub fn restore(pieces: Vec<Piece>, open: Frontier) -> Self {
         let count = u64::try_from(pieces.len()).unwrap_or(u64::MAX);
@@ -146,19 +146,19 @@ impl Journal {
         journal
     }
 
-    /// The tree over the entries behind the last full piece.
+    /// The Merkle frontier over the entries after the last full subtree.
     #[must_use]
     pub const fn open(&self) -> &Frontier {
         &self.open
     }
 
-    /// Number of entries.
+    /// The number of entries, including superseded ones.
     #[must_use]
     pub const fn size(&self) -> u64 {
         self.size
     }
 
-    /// Appends entries, each with its encoding. Gives the pieces that changed, by number.
+    /// Appends entries, each given with its encoding. Returns the modified subtrees by number.
     pub fn append<'e>(&mut self, entries: impl IntoIterator<Item = (&'e Entry, &'e [u8])>) -> BTreeMap<u64, Piece> {
         let mut changed = BTreeMap::new();
         for (entry, bytes) in entries {
@@ -188,7 +188,7 @@ impl Journal {
         changed
     }
 
-    /// Appends entries that came of `current`, and keeps that up with them: all there is to do without a store.
+    /// Appends `entries` and applies them to `current`, from which they were computed. For use without a store.
     pub fn keep(&mut self, current: &mut Current, entries: &[Entry]) {
         current.follow(self.size, entries);
         let encoded: Vec<Vec<u8>> = entries.iter().map(Entry::encode).collect();
@@ -203,7 +203,7 @@ impl Journal {
         }
     }
 
-    /// The piece of this number, made where it is the next one.
+    /// Returns the subtree with this number, creating it if it is the next one.
     fn piece(&mut self, number: u64) -> Option<&mut Piece> {
         let number = usize::try_from(number).ok()?;
         if number == self.pieces.len() {
@@ -212,13 +212,13 @@ impl Journal {
         self.pieces.get_mut(number)
     }
 
-    /// What stands for all of it in the executed quadruple.
+    /// The `state_root` for the execution commitment, which covers both trees.
     #[must_use]
     pub fn root(&self) -> Hash {
         state_root(self.size, &self.entries_root(), &self.bits.root())
     }
 
-    /// The root over the entries.
+    /// The root of the entry tree.
     #[must_use]
     pub fn entries_root(&self) -> Hash {
         let mut entries = self.full.clone();
@@ -228,7 +228,7 @@ impl Journal {
         entries.root()
     }
 
-    /// The tree over the bits of each piece.
+    /// The Merkle tree over the subtrees' active bits.
     #[must_use]
     pub const fn bits(&self) -> &Tree {
         &self.bits

@@ -1,7 +1,8 @@
-//! Keeps how a state proof is made from a store: which entries answer, and the trees that they stand in.
+//! Construction of state proofs from a store.
 //!
-//! Invariants: all of it is of one view of the store, whatever is executed meanwhile; the trees are those after the
-//! height that the newest certified header names, for only their root is signed. Leaves judging to whoever gets it.
+//! A proof is read from one consistent view of the store, even while execution continues. The journal's trees are
+//! rolled back to the executed height in the newest certified header, because only that root is signed. The proof is
+//! not verified here.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
@@ -15,30 +16,30 @@ use crate::limits::MAX_PROOF_ENTRIES;
 use crate::receipt::Certification;
 use crate::store::{ReadView, Store, StoreError};
 
-/// Bytes of entries and values after which a proof goes on no further.
+/// A proof stops growing once its entries and values reach this many bytes.
 const PAGE_BYTES: usize = 1024 * 1024;
 
-/// What came of making a state proof.
+/// The outcome of building a state proof.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AssembledProof {
-    /// Here it is.
+    /// The proof was built.
     Proof(Box<StateProof>),
-    /// This network keeps no state journal.
+    /// The network was founded without state proofs.
     NoJournal,
-    /// No certificate covers yet what it would have to.
+    /// No certificate covers the requested state yet.
     NotCertified,
-    /// The height is above this one, the last that is executed.
+    /// The requested height has not been executed. Contains the last executed height.
     NotExecuted(Height),
-    /// Too much has changed beside the key since that height.
+    /// The key or its neighbours have changed too often since the requested height for the search to finish.
     TooLongAgo,
 }
 
 impl Store {
-    /// Proves what the state has to say to a question: as it was after the block at `at`, or as it is now. `since` is a
-    /// block that the reader trusts. At most `limit` keys.
+    /// Builds a proof for at most `limit` keys of a query, as of the block at `at` or, if that is `None`, the latest
+    /// state. `since` is the height of a block that the verifier already trusts.
     ///
     /// # Errors
-    /// [`StoreError::NotHere`] where this node does not know so far back; else where a record is damaged.
+    /// [`StoreError::NotHere`] if this node lacks the history for that height, or another error if a record is corrupt.
     pub fn prove_state(
         &self,
         question: Question,
@@ -112,13 +113,13 @@ impl Store {
     }
 }
 
-/// The journal as it was after some height.
+/// The journal's Merkle trees as they were at some height.
 struct Trees {
     size: u64,
-    /// Over the roots of its pieces: the upper part of the tree over all entries.
+    /// The upper part of the entry tree, whose leaves are the roots of the subtrees.
     pieces: Tree,
     bits: Vec<[u8; 32]>,
-    /// Over the bits.
+    /// The Merkle tree over `bits`.
     tree: Tree,
 }
 
@@ -127,7 +128,7 @@ impl Trees {
         let total = view.journal_size()?;
         let size = first_above(view, 0, total, height)?;
         let mut pieces = view.pieces()?;
-        // What was appended since is taken back.
+        // Undo the entries that were appended after `height`.
         for (bytes, index) in view.entries(size, total)?.iter().zip(size..) {
             let entry = Entry::decode(bytes).ok();
             let before = entry.and_then(|entry| entry.supersedes).filter(|before| *before < size);
@@ -154,7 +155,7 @@ impl Trees {
         })
     }
 
-    /// The entry of this index, and its way to the root over all entries.
+    /// Builds the inclusion proof for the entry at `index`.
     fn place(&self, view: &ReadView<'_>, index: u64, entry: &Entry) -> Result<Place, StoreError> {
         let (number, within) = piece_of(index);
         let below = merkle::prove_inclusion(&leaves(view, number, self.size)?, within);
@@ -195,14 +196,14 @@ impl Trees {
     }
 }
 
-/// The leaves of a piece, as far as there were entries when there were `size`.
+/// The leaves of subtree `number` as of the time when the journal had `size` entries.
 fn leaves(view: &ReadView<'_>, number: u64, size: u64) -> Result<Vec<Hash>, StoreError> {
     let from = number.saturating_mul(PIECE);
     let to = from.saturating_add(PIECE).min(size);
     Ok(view.entries(from, to)?.iter().map(|entry| Entry::leaf(entry)).collect())
 }
 
-/// One proof in the making.
+/// Collects the entries of one state proof.
 struct Proving<'s> {
     past: Past<'s>,
     trees: Trees,
@@ -210,7 +211,7 @@ struct Proving<'s> {
 }
 
 impl Proving<'_> {
-    /// The entries that answer; `None` where one lies too far back.
+    /// The entries that cover the query, or `None` if the search runs out of steps before it has a result.
     fn answer(&self, question: &Question) -> Result<Option<Vec<Shown>>, StoreError> {
         let begin = question.begins();
         let by_key = matches!(question, Question::Key(_));
@@ -236,7 +237,7 @@ impl Proving<'_> {
         Ok(Some(shown))
     }
 
-    /// An entry with its ways, and with its value where its key is one from `begin` on.
+    /// Builds a proof entry with its Merkle paths. The value is included if the key is `begin` or greater.
     fn show(&self, found: &Found, begin: &[u8]) -> Result<Shown, StoreError> {
         let key = found.entry.key.as_ref().filter(|key| key.as_bytes() >= begin);
         let value = key

@@ -1,45 +1,45 @@
-//! Keeps what can be wrong with a state proof, each with the sentence that names it.
+//! Errors of state proof verification.
 
 use quipu_crypto::id::Height;
 
 use crate::codec::DecodeError;
 use crate::receipt::ReceiptFault;
 
-/// The first thing for which a proof does not show what it says, or not what was demanded.
+/// The reason why a state proof is invalid, or does not meet the verifier's policy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProofFault {
-    /// Nobody has signed the header that it rests on, or not as the reader demands.
+    /// The proof's header is not validly certified, or its certification does not meet the policy.
     #[error(transparent)]
     Certification(#[from] ReceiptFault),
-    /// The paths do not lead to the certified state root.
+    /// The Merkle paths do not lead to the certified state root.
     #[error("its entries are not in the certified state")]
     StateRoot,
-    /// What should be an entry of the journal is none.
-    #[error("an entry in it: {0}")]
+    /// A journal entry cannot be decoded.
+    #[error("it contains an invalid journal entry: {0}")]
     Entry(DecodeError),
-    /// An entry no longer held at the height, or never did.
-    #[error("an entry in it did not hold after the block that it is to be of")]
+    /// An entry had been superseded by the proof's height, or was never active.
+    #[error("one of its entries was not current at the height of the proof")]
     Superseded,
-    /// What it shows began only later, or is not certified for the height.
-    #[error("it does not reach to block {0}, which it needs")]
+    /// The proof depends on this height, which is after the proof's own height or beyond what is certified.
+    #[error("it depends on block {0}, which it does not cover")]
     Later(Height),
-    /// A value is not the one that was written, or stands where none was asked for, or is left out.
-    #[error("a value in it is not the one that the certified state has")]
+    /// A value does not match its hash, is missing, or is included for a key outside the query.
+    #[error("one of its values does not match the certified state")]
     Value,
-    /// Keys are left out.
-    #[error("it leaves out keys that it should answer for")]
+    /// The proof omits keys that match the query.
+    #[error("it omits keys that match the query")]
     Incomplete,
-    /// More than what was asked for.
-    #[error("it has entries that answer for nothing")]
+    /// The proof has entries beyond those that the query needs.
+    #[error("it has entries outside the query")]
     Superfluous,
-    /// What was demanded is the state of now, or of not long ago.
-    #[error("it is of the state after block {0}, and does not say what came after that")]
+    /// The policy requires a recent state, but the proof is for this earlier height.
+    #[error("it proves the state after block {0}, which may have changed since")]
     Past(Height),
 }
 
 impl ProofFault {
-    /// Whether somebody has changed or forged the proof, as opposed to a true one that does not meet a demand.
+    /// Whether the proof is forged or corrupt, as opposed to valid but not meeting the verifier's policy.
     #[must_use]
     pub const fn is_lie(&self) -> bool {
         match self {

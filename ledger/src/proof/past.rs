@@ -1,7 +1,7 @@
-//! Keeps how the state journal is followed into the past: which entry answered for a key after some block, and what the
-//! keys with a prefix held then. Proofs and plain reads of the past find it here.
+//! Historical lookups in the state journal, used by state proofs and by reads at an earlier height.
 //!
-//! Invariant: all of it is of one view of the store, whatever is executed meanwhile.
+//! A lookup starts at the active entry for a key and follows superseded entries backwards. Each query reads one
+//! consistent view of the store, even while execution continues.
 
 mod range;
 
@@ -16,46 +16,47 @@ use crate::operation::{Namespace, Version};
 use crate::state::{self, StateKey};
 use crate::store::{Page, ReadView, Store, StoreError};
 
-/// Changes beside keys that are followed into the past for one question, at most: beyond that it is asked for too late.
+/// The maximum number of backward steps through the journal for one query. This bounds the work that a request can
+/// cause.
 const MAX_STEPS: usize = 10_000;
 
-/// What came of reading keys as they were.
+/// The outcome of a scan at an earlier height.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PastPage {
-    /// Keys with their values, in order.
+    /// The keys and their values, in scan order.
     Page(Page<state::Entry, Vec<u8>>),
-    /// This network keeps no state journal.
+    /// The network was founded without state proofs, so it has no journal.
     NoJournal,
-    /// Too much has changed beside the first key since that height.
+    /// The first key or its neighbours have changed too often since that height for the search to finish.
     TooLongAgo,
 }
 
-/// An entry that held at some height or later.
+/// A journal entry that was active at the requested height or later.
 pub(super) struct Found {
     pub(super) index: u64,
     pub(super) entry: Entry,
-    /// The one that superseded it, where that is known.
+    /// The index of the entry that superseded it, if the search came across one.
     pub(super) later: Option<u64>,
 }
 
-/// The state as it was after some block.
+/// A reader for the state as it was after the block at `height`.
 pub(super) struct Past<'s> {
     pub(super) view: ReadView<'s>,
-    /// Number of entries in the view.
+    /// The number of journal entries in the view.
     total: u64,
-    /// Found are those among the first so many.
+    /// Lookups return only entries with an index below this.
     size: u64,
     height: Height,
-    /// How many changes may still be followed.
+    /// The remaining budget of backward steps.
     steps: Cell<usize>,
 }
 
 impl Store {
-    /// The keys that are asked for, and what they held after the block at `height`, which this node has executed: at
-    /// most `limit`, and no more once they hold `max_bytes`.
+    /// Lists the keys that match a query, with their values after the block at `height`, which must have been executed.
+    /// The page ends after `limit` keys or once it reaches `max_bytes`.
     ///
     /// # Errors
-    /// [`StoreError::NotHere`] where this node does not know so far back; else where a record is damaged.
+    /// [`StoreError::NotHere`] if this node lacks the history for that height, or another error if a record is corrupt.
     pub fn scan_at(
         &self,
         question: &Question,
@@ -113,7 +114,7 @@ impl Store {
                 past.find(next.as_bytes(), true)?
             };
             let Some(following) = following else {
-                // Where the steps have run out, the next page has new ones.
+                // The page is full, or its budget of steps is spent. The next page has a new budget.
                 page.next = page.items.last().map(|last| last.key.clone());
                 return Ok(match page.next {
                     Some(_) => PastPage::Page(page),
@@ -126,7 +127,7 @@ impl Store {
     }
 }
 
-/// The first entry from `from` to before `to` that a block above `height` appended; `to` where there is none.
+/// Binary search for the first entry in `from..to` that was appended above `height`. Returns `to` if there is none.
 pub(super) fn first_above(view: &ReadView<'_>, from: u64, to: u64, height: Height) -> Result<u64, StoreError> {
     let (mut from, mut to) = (from, to);
     while from < to {
@@ -141,7 +142,7 @@ pub(super) fn first_above(view: &ReadView<'_>, from: u64, to: u64, height: Heigh
 }
 
 impl<'s> Past<'s> {
-    /// Entries are looked for among the first `size` of the `total` in the view.
+    /// Creates a reader that returns entries from the first `size` of the view's `total` entries.
     pub(super) fn new(view: ReadView<'s>, total: u64, size: u64, height: Height) -> Self {
         Self {
             view,
@@ -152,7 +153,7 @@ impl<'s> Past<'s> {
         }
     }
 
-    /// What a transaction wrote: as the state has it, or, where that is another value by now, as its block has it.
+    /// Reads the value with this version from the current state or, if it has been overwritten, from the key's history.
     pub(super) fn value(&self, key: &StateKey, version: Version) -> Result<Option<ByteBuf>, StoreError> {
         let Ok(namespace) = Namespace::new(key.namespace()) else {
             return Ok(None);
@@ -165,8 +166,9 @@ impl<'s> Past<'s> {
         Ok(written.map(|entry| entry.value.into()))
     }
 
-    /// The entry that answers for `key` at the height: its own one, or that of the last key below it. With `next`, it
-    /// must answer for what follows on its key, too. `None` where that lies too far back.
+    /// Finds the entry that covers `key` at the reader's height: the key's own entry, or else its predecessor's. If
+    /// `next` is true, the entry's successor link must also be valid at that height. Returns `None` if the budget of
+    /// steps runs out.
     pub(super) fn find(&self, key: &[u8], next: bool) -> Result<Option<Found>, StoreError> {
         let place = self.view.place(key)?;
         let mut found = Found {
@@ -182,7 +184,7 @@ impl<'s> Past<'s> {
             };
             match self.before(height, key)? {
                 Some(earlier) => (found, after) = (earlier, self.height),
-                // Written there without a trace: it had no value, and got none.
+                // That block only deleted the absent key, which leaves no journal entry.
                 None if height > after => after = height,
                 None => return Err(self.view.no_entry(height)),
             }
@@ -190,15 +192,16 @@ impl<'s> Past<'s> {
         Ok(None)
     }
 
-    /// The first block after the height that may have changed what the entry says of `key`. None up to `after` has.
+    /// The first block above the reader's height that may have changed what `entry` says about `key`. Blocks up to
+    /// `after` are already known not to have changed it.
     fn changed(&self, entry: &Entry, key: &[u8], next: bool, after: Height) -> Result<Option<Height>, StoreError> {
         let own = entry.key.as_ref().filter(|own| own.as_bytes() == key);
         match own {
-            // A key may have been written very often since: its history knows the first time.
+            // The key may have been written many times since, so use its history to jump to the first write.
             Some(own) if entry.link.version.height > self.height => {
                 let first = self.view.first_written(own, after)?;
                 let first = first.unwrap_or(entry.link.version.height);
-                // Whoever did not see all blocks up to there would find the same one again and again.
+                // With a gap in the history, the search would find the same block forever.
                 self.view.check_known(self.height.next(), first)?;
                 Ok(Some(first))
             }
@@ -207,9 +210,9 @@ impl<'s> Past<'s> {
         }
     }
 
-    /// What answered for `key` before the block at `height`, which changed that: the entry that was superseded there of
-    /// the last key that is not above it. Keys that the block brought have superseded nothing. `None` where the block
-    /// has only deleted what was not there.
+    /// Finds the entry that covered `key` just before the block at `height`. It is the one that the block superseded
+    /// for the greatest key up to `key`; newly inserted keys supersede nothing. Returns `None` if the block only
+    /// deleted an absent key.
     fn before(&self, height: Height, key: &[u8]) -> Result<Option<Found>, StoreError> {
         let below = height.previous().unwrap_or_default();
         let from = first_above(&self.view, 0, self.total, below)?;
@@ -226,7 +229,7 @@ impl<'s> Past<'s> {
         for later in (from..low).rev() {
             if let Some(index) = self.view.entry(later)?.supersedes {
                 let entry = self.view.entry(index)?;
-                // Where another key stands between the two, that one answered, and goes on.
+                // If the entry's successor is not beyond `key`, another entry covered `key`, and still does.
                 let answered = entry.link.next.as_ref().is_none_or(|next| next.as_bytes() > key);
                 return Ok(answered.then_some(Found {
                     entry,
@@ -238,7 +241,7 @@ impl<'s> Past<'s> {
         Ok(None)
     }
 
-    /// The entry as the first `size` have it: what was appended after them, and says the same, superseded one of them.
+    /// Follows `supersedes` back to an entry among the first `size`. The entries skipped say the same about the key.
     fn reach_down(&self, mut found: Found) -> Result<Found, StoreError> {
         while found.index >= self.size {
             let index = found.entry.supersedes.ok_or_else(|| self.view.no_entry(self.height))?;

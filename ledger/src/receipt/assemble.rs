@@ -1,7 +1,7 @@
-//! Keeps how a receipt is made from a store: which headers and paths are the fewest that prove it.
+//! Construction of compact receipts from a store.
 //!
-//! Invariants: it reads executed blocks alone, so it stays true; its cost does not grow with the chain, but for a
-//! logarithm and the voters who were replaced. Leaves judging to whoever gets it: a damaged store may make a false one.
+//! Only executed blocks are read, so a receipt stays valid. The cost is logarithmic in the length of the chain, plus
+//! the number of voter replacements. The receipt is not verified here, so a corrupt store may produce an invalid one.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TransactionId};
@@ -13,35 +13,35 @@ use crate::result::{BlockResults, TransactionResult};
 use crate::store::{BlockDamage, FoundTransaction, ReadView, Store, StoreError};
 use crate::transaction::SignedTransaction;
 
-/// So many links of the results chain are shorter than another header with its path.
+/// Up to this many links of the results chain take less space than an extra header with its Merkle path.
 const FEW_LINKS: u64 = 16;
 
-/// What a receipt is to reach beyond its transaction.
+/// Options for building a receipt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reach {
-    /// The newest certified block, rather than the first that proves the transaction: it tells who votes now.
+    /// Use the newest certificate, and thus the current voters, instead of the first one that proves the transaction.
     pub newest: bool,
-    /// A block that the reader trusts: the way to the voters begins there, rather than with block 0.
+    /// The height of a block that the verifier trusts. Voter set transitions start there instead of at the genesis.
     pub since: Option<Height>,
 }
 
-/// What came of making a receipt.
+/// The outcome of building a receipt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Assembled {
-    /// Here it is.
+    /// The receipt was built.
     Receipt(Box<Receipt>),
-    /// The transaction is in no executed block.
+    /// The transaction is not in any executed block.
     Unknown,
-    /// No certificate covers yet what it would have to.
+    /// No suitable certificate covers the transaction's result yet.
     NotCertified,
 }
 
 impl Store {
-    /// The receipt of a transaction.
+    /// Builds the receipt of a transaction.
     ///
     /// # Errors
-    /// [`StoreError::NotHere`] where this node did not keep its block, or does not know so far back; else where a
-    /// record is damaged.
+    /// [`StoreError::NotHere`] if this node has pruned the block or lacks that part of the history, or another error if
+    /// a record is corrupt.
     pub fn receipt(&self, id: TransactionId, reach: Reach) -> Result<Assembled, StoreError> {
         let view = self.view()?;
         let Some(found) = view.transaction(id)? else {
@@ -66,7 +66,8 @@ impl Store {
         }
     }
 
-    /// The first block up to `last` whose header says what came of `height`. What headers name never falls.
+    /// The first block up to `last` whose execution commitment covers `height`. Executed heights never decrease along
+    /// the chain, which allows a binary search.
     pub(crate) fn first_naming(&self, height: Height, last: Height) -> Result<Option<Height>, StoreError> {
         if self.header_at(last)?.executed.height < height {
             return Ok(None);
@@ -75,8 +76,8 @@ impl Store {
         Ok(Some(naming))
     }
 
-    /// Puts together what leads from the transaction to the block at `certified`, over the one at `naming` where that
-    /// is shorter.
+    /// Builds a receipt that ends at the block at `certified`. It goes through the result header at `naming` only if
+    /// that makes it smaller.
     fn prove(
         &self,
         view: &ReadView<'_>,
@@ -118,8 +119,8 @@ impl Store {
         })
     }
 
-    /// What shows that the quadruple in the header at `naming` is certified by the block at `certified`, to a reader
-    /// who trusts the one at `since`.
+    /// Builds proof that the certificate at height `certified` covers the header at height `naming`, for a verifier
+    /// that trusts the block at `since` or else the genesis.
     pub(crate) fn certification(
         &self,
         naming: Height,
@@ -191,7 +192,7 @@ fn result_leaves(view: &ReadView<'_>, block: &Block) -> Result<Vec<Hash>, StoreE
     Ok(results.map(leaf).collect())
 }
 
-/// Without the block at `height`, nothing can be shown.
+/// The error for a block that a proof needs but the store lacks.
 pub(super) fn missing(height: Height) -> StoreError {
     StoreError::DamagedBlock {
         height,

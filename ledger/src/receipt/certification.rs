@@ -1,8 +1,13 @@
-//! Keeps what shows that a majority has signed a header: who they are, and how the voters of block 0 lead to them.
+//! Light-client proof that a majority of the voters certified a header. Receipts, state proofs and evidence build on
+//! it.
 //!
-//! Invariants: a certificate counts only under the membership block to which the certified header itself leads
-//! ([`Footing`]), so nobody can put another one in its place; every byte is under a signature, or under a hash that is.
-//! Leaves what the header's quadruple says to whoever has something to prove by it.
+//! A [`Certification`] contains the header, its certificate, and the transitions from the genesis voters to the
+//! signers. A certificate counts only under the membership block that the certified header itself commits to (see
+//! [`MembershipAnchor`]), so a forger cannot substitute another one. Every byte is covered by a signature, directly or
+//! through a hash.
+//!
+//! The *result header* is the header whose execution commitment is being proven. It is either the certified header or
+//! one of its ancestors.
 
 use std::fmt;
 
@@ -22,136 +27,138 @@ use crate::recovery::Recovered;
 use crate::rules;
 use crate::shown::in_line;
 
-/// A certified header, and what makes the signatures under it count.
+/// A certified header, with proof that its signers were the voters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certification {
-    /// The header that names what was executed, where the certified one names a much later height.
+    /// The result header, if it is an ancestor of the certified header. `None` if they are the same.
     pub naming: Option<Naming>,
-    /// The header that a majority has signed.
+    /// The header that a majority signed.
     pub certified: Attested,
-    /// Where the way to the voters begins; none where it does with block 0.
+    /// The trusted block at which `steps` start, or `None` for the genesis.
     pub since: Option<Since>,
-    /// From there on: few, for a majority of those who are known may speak for any later voters.
+    /// The voter set transitions that lead to the signers. Few are needed, because a majority of the trusted voters can
+    /// vouch for a much later voter set.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_RECEIPT_STEPS>")]
     pub steps: Vec<Step>,
 }
 
-/// From voters that the reader knows to later ones.
+/// A step from a voter set that the verifier trusts to a later one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
-    /// A majority of the known ones has signed a header under the others, whatever was changed between.
+    /// A majority of the trusted voters signed a header under the later voter set. This skips any changes in between.
     Signed(Box<Attested>),
-    /// The next membership block, judged by the rules of the chain: for a recovery, which those who lost their vote by
-    /// it did not sign, and for what was left undecided before it.
+    /// The next membership block, to be checked by the block validity rules. This is needed for a forced recovery,
+    /// which the previous voters did not sign, and for a change that was unfinished before it.
     Ruled(Box<Change>),
 }
 
-/// A header that a majority has signed.
+/// A header with its commit certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attested {
-    /// The header.
+    /// The header, linked to its membership block.
     pub footing: Footing,
-    /// Their signatures.
+    /// The voters' signatures for the header.
     pub certificate: Certificate,
-    /// Who votes there, where the reader does not know it yet.
+    /// The voter set at this header. May be omitted if it is the one that the verifier already trusts.
     pub roll: Option<Roll>,
 }
 
-/// Who votes by a membership block, without the rest of it.
+/// The voter set of a membership block, proven without the rest of the block's body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roll {
-    /// Encoding of that block's header; none where it is the very one beside which this stands.
+    /// The membership block's encoded header, or `None` if it is the header of the accompanying [`MembershipAnchor`].
     pub header: Option<serde_bytes::ByteBuf>,
-    /// The voters.
+    /// The voter set that the block commits to.
     pub electorate: Electorate,
-    /// The leaf of its record.
+    /// The leaf hash of the membership record, which is the sibling of the voter set's leaf.
     pub record: Hash,
 }
 
-/// A header below the certified one, which names what came of the transaction's block.
+/// A result header with proof that it is an ancestor of the certified header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Naming {
-    /// Its encoding.
+    /// The encoded header.
     #[serde(with = "serde_bytes")]
     pub header: Vec<u8>,
-    /// From its block to the `chain_root` of the certified header.
+    /// The Merkle path from this block to the `chain_root` of the certified header.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_PATH>")]
     pub path: Vec<Hash>,
 }
 
-/// A header that leads to the membership block in force there, so that nobody can put another one in its place.
+/// A header with a Merkle path to the membership block in force at its height.
 ///
-/// Without that path, signatures that honest nodes gave under one membership could be counted under another: one that
-/// was asked for and never came, or that no longer held.
+/// Without this path, signatures that honest nodes made under one membership could be counted under another, such as
+/// one that was approved but never committed, or one that had been replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Footing {
-    /// Its encoding.
+    /// The encoded header.
     #[serde(with = "serde_bytes")]
     pub header: Vec<u8>,
-    /// From the membership block to the header's own `chain_root`. Empty where it is this very block, or block 0, which
-    /// the network's name binds.
+    /// The Merkle path from the membership block to the header's `chain_root`. Empty if the membership block is this
+    /// block itself, or is the genesis block, which the network id already identifies.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_PATH>")]
     pub path: Vec<Hash>,
 }
 
-/// A block that the reader must know to be in the chain: what happened to the membership before it is left out.
+/// A block that the verifier must already trust. The proof omits all earlier membership changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Since {
-    /// That block.
+    /// The trusted block's header, linked to its membership block.
     pub footing: Footing,
-    /// Who votes there; none for those of block 0.
+    /// The voter set at that block, or `None` if the genesis membership is still in force.
     pub roll: Option<Roll>,
 }
 
-/// A membership block, with what is needed to judge it by the rules of the chain.
+/// A membership block, with the context needed to check it by the block validity rules.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// The membership block in force before, as it travels but without a signature; none where the reader has it.
+    /// The previous membership block, in wire format without its signature. `None` if the verifier already has it.
     pub before: Option<serde_bytes::ByteBuf>,
-    /// Encoding of the header before it.
+    /// The encoded header of the block's parent.
     #[serde(with = "serde_bytes")]
     pub parent: Vec<u8>,
-    /// Over the blocks before it.
+    /// The Merkle frontier over the hashes of all earlier blocks.
     pub frontier: Frontier,
-    /// The block as it travels.
+    /// The membership block in wire format.
     #[serde(with = "serde_bytes")]
     pub block: Vec<u8>,
-    /// For the second half of a change, and for nothing else: the header of which it carries the certificate.
+    /// For a `Final` block, the header that its certificate is for. `None` for any other block.
     pub certified: Option<Footing>,
 }
 
-/// What a majority of the voters has signed: certain if no majority of their keys was used to lie.
+/// The result of verifying a [`Certification`]. It holds unless a majority of the voters' keys was misused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Certified {
-    /// What came of the chain up to some height.
+    /// The execution commitment in the result header.
     pub executed: Executed,
-    /// The last block after which the state is certainly the same.
+    /// The greatest height at which the state is known to equal that in `executed`.
     pub same_state_to: Height,
-    /// It was executed by then, as the leader's clock told.
+    /// The time of the result header. By the leader's clock, `executed` had been computed by then.
     pub executed_by: TimeMs,
-    /// The block that says so: the signed one, or one below it.
+    /// The result header's block: the certified block or one of its ancestors.
     pub naming: BlockId,
-    /// The block that was signed.
+    /// The certified block.
     pub block: BlockId,
-    /// When that was made.
+    /// The time of the certified block.
     pub time: TimeMs,
-    /// Who signed it: a majority of the voters, of each set while a change was under way.
+    /// The signers: a majority of the voters, or of both voter sets during joint consensus.
     pub signers: Vec<Signer>,
-    /// The membership block that says who they are.
+    /// The membership block in force at the certified block.
     pub in_force: BlockId,
-    /// Recoveries below the certified block: who signed rests there on the organisations' word alone.
+    /// The forced recoveries that the proof passes through. Across each one, the voters' authority rests only on the
+    /// organisations' approvals.
     pub recoveries: Vec<Recovered>,
-    /// Every block of which the hash was shown.
+    /// Every block that the proof shows to be in the chain, for comparison with a trusted block.
     shown: Vec<BlockId>,
 }
 
-/// A node that signed.
+/// The names of a signing node and its organisation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signer {
-    /// Its name.
+    /// The node's name.
     pub node: String,
-    /// Who runs it.
+    /// The name of the organisation that runs the node.
     pub organisation: String,
 }
 
@@ -165,10 +172,12 @@ impl Signer {
 }
 
 impl Certification {
-    /// What was certified, for someone who has block 0 from a source of trust. `trust` is a block that he knows.
+    /// Verifies the certification against a trusted genesis block. `trust` is the height and hash of a later block that
+    /// the verifier trusts.
     ///
     /// # Errors
-    /// The first thing in it that is false; [`ReceiptFault::NeedsTrust`] where it begins at another block.
+    /// The first check that fails. [`ReceiptError::NeedsTrust`] if the certification starts at a checkpoint other than
+    /// `trust`.
     pub fn judge(&self, genesis: &Block, trust: Option<(Height, Hash)>) -> Result<Certified, ReceiptFault> {
         let mut voters = match &self.since {
             Some(since) => Voters::since(since, genesis, trust)?,
@@ -195,10 +204,10 @@ impl Certification {
 }
 
 impl Certified {
-    /// Whether it is all that the reader demands.
+    /// Checks the verifier's additional requirements.
     ///
     /// # Errors
-    /// The first demand that it does not meet.
+    /// The first requirement that is not met.
     pub fn meet(&self, demands: &Demands) -> Result<(), ReceiptFault> {
         if let Some((height, hash)) = demands.trust {
             let found = self.shown.iter().find(|id| id.height == height);
@@ -226,7 +235,7 @@ impl fmt::Display for Certified {
         let (certified, in_force) = (self.block.height, self.in_force.height);
         write!(
             f,
-            "A majority of the voters of membership block {in_force} has signed that, with block {certified}: {}",
+            "A majority of the voters of membership block {in_force} certified this in block {certified}: {}",
             signers.join(", ")
         )
     }
@@ -234,13 +243,13 @@ impl fmt::Display for Certified {
 
 impl fmt::Display for Signer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Administrators may have agreed on any names.
+        // Names are arbitrary text chosen by administrators, so escape them.
         let [node, organisation] = [&self.node, &self.organisation].map(|name| in_line(name.as_bytes()));
         write!(f, "{node} of {organisation}")
     }
 }
 
-/// A header with what names its block.
+/// A decoded header with its block id.
 #[derive(Clone, Debug)]
 pub(crate) struct Named {
     pub(crate) id: BlockId,
@@ -258,7 +267,7 @@ impl Named {
         Ok(Self { id, header })
     }
 
-    /// The header that names what was executed: one below this one, or this one itself.
+    /// Returns the result header: `naming` after checking that it is an ancestor, or this header if it is `None`.
     pub(crate) fn naming(&self, naming: Option<&Naming>) -> Result<Self, ReceiptFault> {
         let Some(naming) = naming else { return Ok(self.clone()) };
         let named = Self::read(&naming.header)?;
@@ -266,7 +275,8 @@ impl Named {
         Ok(named)
     }
 
-    /// Whether `path` leads from `block` to this header's `chain_root`; an empty one where the two are one block.
+    /// Checks that `path` leads from `block` to this header's `chain_root`. If `block` is this header's own block, the
+    /// path must be empty.
     pub(crate) fn expect_below(&self, block: BlockId, path: &[Hash]) -> Result<(), ReceiptFault> {
         let leads = if block.height == self.id.height {
             path.is_empty() && block.hash == self.id.hash

@@ -1,7 +1,7 @@
-//! Keeps what can be wrong with a receipt, each with the sentence that names it.
+//! Errors of receipt verification.
 //!
-//! Invariant: a demand of the reader that a true receipt does not meet is told apart from a lie
-//! ([`ReceiptFault::is_lie`]).
+//! [`ReceiptError::is_invalid`] distinguishes a forged receipt from a valid one that does not meet the verifier's
+//! policy.
 
 use quipu_crypto::id::{BlockId, Height, TimeMs};
 
@@ -11,103 +11,104 @@ use crate::codec::DecodeError;
 use crate::rules::Fault;
 use crate::rules::quorum::QuorumFault;
 
-/// The first thing for which a receipt does not prove what it says, or not what was demanded.
+/// The reason why a receipt is invalid, or does not meet the verifier's policy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiptFault {
-    /// What should be a transaction is none.
-    #[error("its transaction: {0}")]
+    /// The transaction cannot be decoded.
+    #[error("it contains an invalid transaction: {0}")]
     Transaction(DecodeError),
-    /// Something in it is of another network than the genesis.
-    #[error("it is of another network than this genesis")]
+    /// The transaction or a header belongs to a different network than the genesis.
+    #[error("it belongs to another network than this genesis")]
     WrongNetwork,
     /// The sender did not sign the transaction.
     #[error("its transaction is not signed by its sender")]
     SenderSignature,
-    /// The result does not lead to what the header names.
-    #[error("the certified results do not have this transaction with this outcome")]
+    /// The result does not lead to the certified results chain.
+    #[error("the certified results do not include this transaction with this outcome")]
     Result,
-    /// What should be a header is none.
-    #[error("a header in it: {0}")]
+    /// A header cannot be decoded.
+    #[error("it contains an invalid header: {0}")]
     Header(DecodeError),
-    /// A path does not lead from one block to the other.
-    #[error("its block {height} is not in the chain of block {above}")]
+    /// A Merkle path does not prove that one block is an ancestor of another.
+    #[error("its block {height} is not an ancestor of block {above}")]
     NotBelow {
-        /// The block that should stand below.
+        /// The height of the claimed ancestor.
         height: Height,
-        /// The header whose `chain_root` does not have it.
+        /// The height of the header whose `chain_root` does not include it.
         above: Height,
     },
-    /// A header was certified under another membership than the one to which the receipt has led.
-    #[error("block {height} stands under membership block {in_force}, to which the receipt does not lead")]
+    /// A header refers to a membership block other than the one that the voter set transitions lead to.
+    #[error("block {height} refers to membership block {in_force}, which the proof does not establish")]
     AnotherMembership {
-        /// Of the header.
+        /// The height of the header.
         height: Height,
-        /// What it names.
+        /// The height of the membership block that the header refers to.
         in_force: Height,
     },
-    /// A certificate proves nothing.
+    /// A certificate is invalid.
     #[error("the certificate of block {height}: {fault}")]
     Certificate {
-        /// Of which block.
+        /// The height of the block that it should certify.
         height: Height,
-        /// Why.
+        /// Why the certificate is invalid.
         fault: CertificateFault,
     },
-    /// What should be a membership block is no block.
-    #[error("a membership block in it: {0}")]
+    /// An included block is malformed.
+    #[error("it contains an invalid membership block: {0}")]
     Block(BlockError),
-    /// A change of membership breaks a rule of the chain.
+    /// A membership block breaks a block validity rule.
     #[error("membership block {height}: {fault}")]
     Change {
-        /// Where.
+        /// The height of the membership block.
         height: Height,
-        /// Which.
+        /// The rule that it breaks.
         fault: Box<Fault>,
     },
-    /// Too few of the voters that the reader knows have signed a header under others.
-    #[error("those who vote at block {height} are strangers, for of the voters that it has led to, {fault}")]
+    /// Too few of the trusted voters signed a header under a later voter set.
+    #[error("too few of the previously trusted voters signed block {height}: {fault}")]
     Strangers {
-        /// The header.
+        /// The height of the header.
         height: Height,
-        /// How many.
+        /// How many of the trusted voters signed, out of how many.
         fault: QuorumFault,
     },
-    /// Voters that stand in no membership block.
-    #[error("membership block {0} does not have these voters")]
+    /// The membership block at this height does not commit to the claimed voter set.
+    #[error("the listed voters do not match membership block {0}")]
     WrongVoters(Height),
-    /// A later membership is reached over a recovery without showing it, or is no later one.
+    /// A transition skips a forced recovery, or does not lead to a later membership block.
     #[error("membership block {0} cannot be reached in one step")]
     TooFar(Height),
-    /// A change of membership without the certificate that it needs, or with one that is not its own.
-    #[error("membership block {0} is not shown to be decided by those who could")]
+    /// A membership block lacks the certified header or previous membership block needed to check it, or comes with a
+    /// wrong or superfluous one.
+    #[error("the proof that membership block {0} was committed is missing or invalid")]
     NotDecided(Height),
-    /// It begins with a block that the reader did not say to trust.
-    #[error("it proves something only to who trusts block {}, with the hash {}", .0.height, .0.hash)]
+    /// The proof starts at this checkpoint, which the verifier's policy does not trust.
+    #[error("it can only be verified by trusting block {} with the hash {}", .0.height, .0.hash)]
     NeedsTrust(BlockId),
-    /// The block that the reader trusts is not among those that the receipt shows.
-    #[error("it does not show block {height}, which is to be trusted; it shows the certified block {certified}")]
+    /// The proof does not include the block that the verifier trusts.
+    #[error("it does not include the trusted block {height}; its certified block is {certified}")]
     NotShown {
-        /// Which.
+        /// The height of the trusted block.
         height: Height,
-        /// One that it shows.
+        /// The height of the proof's certified block.
         certified: Height,
     },
-    /// The chain of the receipt has another block where the reader trusts one.
-    #[error("it is of another chain: there, block {} has the hash {}", .0.height, .0.hash)]
+    /// The proof has this block at the height of the trusted block, with a different hash.
+    #[error("it belongs to another chain, in which block {} has the hash {}", .0.height, .0.hash)]
     AnotherChain(BlockId),
-    /// The certified header is older than the reader takes.
-    #[error("its certified block is of {time} ms, which is before {not_before} ms")]
+    /// The proof is older than the verifier's policy allows.
+    #[error("its certified block is too old: its time is {time} ms, which is before {not_before} ms")]
     TooOld {
-        /// Of the header.
+        /// The time of the header.
         time: TimeMs,
-        /// What was demanded.
+        /// The earliest time that the policy accepts.
         not_before: TimeMs,
     },
 }
 
 impl ReceiptFault {
-    /// Whether somebody has changed or forged the receipt, as opposed to a true one that does not meet a demand.
+    /// Whether the receipt is forged or corrupt, as opposed to valid but not meeting the verifier's policy.
     #[must_use]
     pub const fn is_lie(&self) -> bool {
         !matches!(self, Self::NeedsTrust(_) | Self::NotShown { .. } | Self::TooOld { .. })

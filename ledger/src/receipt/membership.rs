@@ -6,9 +6,9 @@ use super::Certification;
 use crate::store::{Store, StoreError};
 
 impl Store {
-    /// The certification of the newest certified block that is executed here. [`Certification::judge`] yields the
-    /// membership block in force there. `since` is a block that the reader trusts. Returns `None` if no block at or
-    /// after `since` is certified.
+    /// The certification of the newest certified block that this node has executed. [`Certification::verify`] yields
+    /// the membership block in force there. `since` is a block that the verifier trusts. Returns `None` if no block at
+    /// or after `since` is certified.
     ///
     /// # Errors
     /// If a record cannot be read.

@@ -1,7 +1,4 @@
-//! Keeps what a receipt has proven, and the words for it.
-//!
-//! Invariant: only [`super::Receipt::verify`] makes a [`Proven`]. Leaves dates and the contents of the transaction to
-//! whoever shows it.
+//! The result of verifying a receipt, and its description for users.
 
 use std::fmt;
 
@@ -10,17 +7,18 @@ use crate::operation::Version;
 use crate::result::Outcome;
 use crate::transaction::VerifiedTransaction;
 
-/// What is certain if no majority of the voters' keys was used to lie.
+/// The facts that a receipt proves, created only by [`super::Receipt::verify`]. They hold unless a majority of the
+/// voters' keys was misused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Proven {
     /// The transaction, signed by its sender.
     pub transaction: VerifiedTransaction,
-    /// What came of it.
+    /// Whether the transaction was applied, or why it failed.
     pub outcome: Outcome,
-    /// Where it stands.
+    /// The transaction's height and position.
     pub version: Version,
-    /// Who has signed that.
+    /// The certified block and its signers.
     pub certified: Certified,
 }
 
@@ -28,16 +26,13 @@ impl fmt::Display for Proven {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Version { height, position } = self.version;
         let id = self.transaction.id();
-        write!(
-            f,
-            "transaction {id} stands in block {height}, position {position}, and "
-        )?;
+        write!(f, "transaction {id} is in block {height}, position {position}, and ")?;
         match self.outcome {
             Outcome::Applied => f.write_str("was applied")?,
             Outcome::Failed(reason) => {
                 write!(f, "had no effect there: {reason}")?;
                 if !reason.is_last_word() {
-                    f.write_str(". It may stand earlier in the chain, with another outcome")?;
+                    f.write_str(". It may also appear earlier in the chain, with a different outcome")?;
                 }
             }
         }

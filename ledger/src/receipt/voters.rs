@@ -1,9 +1,9 @@
-//! Keeps who may certify, from one membership block to a later one.
+//! Light-client verification of voter set transitions.
 //!
-//! Invariants: later voters are believed when a majority of the known ones has signed a header under them, for then one
-//! that is honest has judged all that lies between. No such step leads over a recovery: what that decides rests on the
-//! organisations' word alone, so it is judged by the rules of the chain, and remembered. Leaves what is certified to
-//! `receipt`.
+//! A later voter set is trusted once a majority of the currently trusted voters has signed a header under it, because
+//! at least one honest signer then validated every block in between. Such a step cannot skip a forced recovery, which
+//! rests only on the organisations' approvals. A recovery block is instead checked by the block validity rules, and
+//! reported to the caller.
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, Term};
@@ -21,25 +21,26 @@ use crate::rules::quorum::{self, QuorumFault};
 use crate::rules::{ChainTip, Fault};
 use crate::vote::SignatureEntry;
 
-/// Who votes by a membership block, and the blocks of those who did so before, as far as they were passed.
+/// The voter set that a verifier currently trusts, and the membership blocks that led to it.
 pub(crate) struct Voters {
     network: NetworkId,
     in_force: BlockId,
-    /// The last term that the reader has from those who could decide: a recovery lifts it, and nothing else may. Nobody
-    /// but its proposer has signed the block that begins a change, so that could name any term.
+    /// The last term that a quorum or the organisations vouched for. A large jump from it indicates a
+    /// forced recovery. An uncertified `Joint` block does not update it, because only its proposer signed that block
+    /// and could have chosen any term.
     term: Term,
     electorate: Electorate,
-    /// Whether the block is certain to stay. The first half of a change may still be given up before a recovery: until
-    /// it is certain, those who come cannot speak without those who leave.
+    /// Whether the membership block is known to be committed. A forced recovery can abandon an uncommitted `Joint`
+    /// block, so until then the next step also needs a majority of the outgoing voters.
     settled: bool,
-    /// The whole block, where it was shown.
+    /// The complete membership block, if the verifier has it.
     block: Option<Block>,
     passed: Vec<BlockId>,
     recoveries: Vec<Recovered>,
 }
 
 impl Voters {
-    /// Begins with block 0.
+    /// Starts with the genesis voters.
     pub(crate) fn of(genesis: Block) -> Self {
         Self {
             network: genesis.header().network,
@@ -53,12 +54,12 @@ impl Voters {
         }
     }
 
-    /// Begins with those who were in force at a block that the reader trusts.
+    /// Starts with the voters in force at a checkpoint, which must be the block in `trust`.
     pub(super) fn since(since: &Since, genesis: &Block, trust: Option<(Height, Hash)>) -> Result<Self, ReceiptFault> {
         let mut voters = Self::of(genesis.clone());
         if let Some(roll) = &since.roll {
             let (block, electorate) = roll.read(&since.footing)?;
-            // The reader has block 0. No path would have to lead to this one, so its voters could be anybody.
+            // Reject a claimed genesis voter set. No Merkle path is required for block 0, so it could list any keys.
             if block.height == Height::ZERO {
                 return Err(ReceiptFault::WrongVoters(block.height));
             }
@@ -72,7 +73,7 @@ impl Voters {
         Ok(voters)
     }
 
-    /// Goes on to later voters.
+    /// Verifies one transition and returns the voters after it.
     pub(crate) fn follow(self, step: &Step) -> Result<Self, ReceiptFault> {
         match step {
             Step::Signed(attested) => Ok(self.hear(attested)?.0),
@@ -80,7 +81,7 @@ impl Voters {
         }
     }
 
-    /// The header that a majority has signed, and who votes there: these or later ones.
+    /// Verifies a certified header, and returns it with the voters in force there, which may be later ones.
     pub(crate) fn hear(mut self, attested: &Attested) -> Result<(Self, Named), ReceiptFault> {
         let Attested {
             footing,
@@ -102,8 +103,8 @@ impl Voters {
         Ok((self, named))
     }
 
-    /// Whether one step may lead to this membership block: it is a later one, and no recovery lies between, which
-    /// would have lifted the term.
+    /// Checks that a single step can reach this membership block: it must be a later one, and its term must show that
+    /// no forced recovery lies in between.
     fn check_reach(&self, later: BlockId) -> Result<(), ReceiptFault> {
         if later.height > self.in_force.height && later.term < self.term.plus(RECOVERY_LEAP) {
             Ok(())
@@ -119,7 +120,7 @@ impl Voters {
         self.passed.push(in_force);
     }
 
-    /// Goes on to the next membership block, by the rules of the chain.
+    /// Advances to the next membership block after checking it by the block validity rules.
     fn obey(mut self, change: &Change) -> Result<Self, ReceiptFault> {
         let parent = Named::read(&change.parent)?;
         let block = Block::decode(&change.block).map_err(ReceiptFault::Block)?;
@@ -133,7 +134,7 @@ impl Voters {
         };
         let before = self.whole(change)?;
         let tip = ChainTip::restore(parent.header, parent.id.hash, change.frontier.clone(), &before);
-        // Certificates are judged here: the rules would take any header that they are given for an ancestor.
+        // Check certificates below instead: the rules would accept any header supplied as an ancestor.
         tip.and_then(|tip| tip.check_stored(&block)).map_err(rule)?;
         match (record.as_ref(), &change.certified) {
             (MembershipRecord::Final { certificate, .. }, Some(certified)) if certificate.height < height => {
@@ -152,14 +153,14 @@ impl Voters {
         Ok(self)
     }
 
-    /// The membership block in force, which a change either shows or need not.
+    /// The complete membership block in force. `change` must include it if and only if the verifier lacks it.
     fn whole(&self, change: &Change) -> Result<Block, ReceiptFault> {
         let refused = || ReceiptFault::NotDecided(self.in_force.height);
         match (&self.block, &change.before) {
             (Some(block), None) => Ok(block.clone()),
             (None, Some(bytes)) => {
                 let block = Block::decode(bytes).map_err(ReceiptFault::Block)?;
-                // Nobody would look at a signature: the hash binds the rest.
+                // A signature here would not be verified, so forbid it. The hash covers everything else.
                 let known = block.id() == self.in_force && block.signature().is_none();
                 known.then_some(block).ok_or_else(refused)
             }
@@ -167,7 +168,7 @@ impl Voters {
         }
     }
 
-    /// The header that these very voters have certified.
+    /// Verifies a header's certificate against exactly this voter set.
     fn judge(&self, certified: &Footing, certificate: &Certificate) -> Result<Named, ReceiptFault> {
         let named = self.expect(certified)?;
         let height = named.id.height;
@@ -176,7 +177,7 @@ impl Voters {
         Ok(named)
     }
 
-    /// The header, where it stands under this very membership block.
+    /// Decodes the header and checks that it commits to the trusted membership block.
     fn expect(&self, footing: &Footing) -> Result<Named, ReceiptFault> {
         let named = Named::read(&footing.header)?;
         if named.header.network != self.network {
@@ -189,20 +190,20 @@ impl Voters {
             });
         }
         match self.in_force.height {
-            // Every chain of this network has the same block 0.
+            // All chains of a network share the genesis block, so it needs no path.
             Height::ZERO if footing.path.is_empty() => {}
             _ => named.expect_below(self.in_force, &footing.path)?,
         }
         Ok(named)
     }
 
-    /// Who made the signatures of a certificate that was judged.
+    /// The signers of a certificate that has been verified.
     pub(super) fn signers(&self, certificate: &Certificate) -> Vec<Signer> {
         let signer = |entry: &SignatureEntry| self.electorate.signer(entry).map(Signer::of);
         certificate.signatures.iter().filter_map(signer).collect()
     }
 
-    /// The keys that the node in `slot` has here, with its name: two while one of them takes the place of the other.
+    /// The keys and names of the voter in `slot`. There are two keys during a key rotation.
     pub(crate) fn keys(&self, slot: Slot) -> Vec<(PublicKey, Signer)> {
         let voters = self.electorate.in_slot(slot);
         voters.map(|voter| (voter.key, Signer::of(voter))).collect()
@@ -213,7 +214,7 @@ impl Voters {
         self.in_force
     }
 
-    /// Every membership block that was shown.
+    /// The genesis block, the trusted checkpoint if any, and every membership block verified so far.
     pub(super) fn passed(&self) -> &[BlockId] {
         &self.passed
     }
@@ -224,7 +225,7 @@ impl Voters {
 }
 
 impl Roll {
-    /// The membership block, and the voters that it commits to.
+    /// Checks that the membership block commits to this voter set, and returns both.
     fn read(&self, beside: &Footing) -> Result<(BlockId, Electorate), ReceiptFault> {
         let header = self.header.as_ref().map_or(beside.header.as_slice(), |header| header);
         let Named { id, header } = Named::read(header)?;
@@ -237,8 +238,8 @@ impl Roll {
     }
 }
 
-/// Whether a majority of the voters that are `known` is among those who signed a certificate under `later` ones. Keys
-/// count, not slots: whoever has a new key is a stranger.
+/// Checks that a majority of the `known` voters signed a certificate made under the `later` voters. Voters are matched
+/// by key, not by slot, so a voter that has rotated its key does not count. Does not verify the signatures.
 pub(super) fn consent(
     known: &Electorate,
     settled: bool,

@@ -1,7 +1,7 @@
-//! Keeps how the fewest steps are found that lead a reader from the voters whom it knows to later ones.
+//! Search for the shortest sequence of voter set transitions from the voters that a verifier trusts to later ones.
 //!
-//! Invariants: the cost grows with the steps and a logarithm of the chain, not with the changes of membership; only
-//! executed blocks are read. Whoever founds the steps on a damaged store gets some that no reader takes.
+//! The cost grows with the number of steps and the logarithm of the chain's length, not with the number of membership
+//! changes. Only executed blocks are read. A corrupt store may yield steps that verifiers reject.
 
 use quipu_crypto::id::{Height, Term};
 
@@ -15,22 +15,23 @@ use crate::membership::MembershipRecord;
 use crate::recovery::RECOVERY_LEAP;
 use crate::store::{Store, StoreError};
 
-/// Steps, and whom the reader knows after them.
+/// Builds a list of voter set transitions, tracking what the verifier will trust after them.
 pub(crate) struct Way<'s> {
     store: &'s Store,
     steps: Vec<Step>,
     in_force: Height,
-    /// From which the reader measures whether a recovery lies between.
+    /// The term from which the verifier detects a forced recovery.
     term: Term,
     electorate: Electorate,
-    /// Whether the membership block in force is certain to stay.
+    /// Whether the verifier knows that the membership block in force is committed.
     settled: bool,
-    /// Whether the reader has it whole.
+    /// Whether the verifier has the complete membership block in force.
     whole: bool,
 }
 
 impl<'s> Way<'s> {
-    /// Begins with the voters of a membership block that the reader knows: whole, if it is block 0.
+    /// Starts at a membership block that the verifier trusts. The verifier has the complete block only if it is the
+    /// genesis.
     pub(crate) fn from(store: &'s Store, in_force: Height) -> Result<Self, StoreError> {
         let block = store.block_at(in_force)?;
         Ok(Self {
@@ -44,17 +45,16 @@ impl<'s> Way<'s> {
         })
     }
 
-    /// The steps.
     pub(crate) fn into_steps(self) -> Vec<Step> {
         self.steps
     }
 
-    /// Goes on until the reader knows who votes by the membership block at `last`.
+    /// Adds transitions until the verifier trusts the voters of the membership block at `last`.
     pub(crate) fn lead(&mut self, last: Height) -> Result<(), StoreError> {
         if last <= self.in_force {
             return Ok(());
         }
-        // Over a recovery nothing leads but that itself; what follows on it can be signed again.
+        // A forced recovery cannot be skipped. After it, signed transitions work again.
         while let Some(leap) = self.leap(last)?.filter(|leap| *leap < last) {
             self.lead(leap)?;
         }
@@ -73,7 +73,7 @@ impl<'s> Way<'s> {
         self.rule(last)
     }
 
-    /// What shows the certified header to a reader who has gone the steps before, of which there may now be more.
+    /// Adds any transitions needed to verify `certificate`, and returns its certified header.
     pub(crate) fn attest(&mut self, certificate: &Certificate) -> Result<Attested, StoreError> {
         let last = self.store.header_at(certificate.height)?.membership;
         let is_new = self.approach(last, certificate)?;
@@ -82,8 +82,8 @@ impl<'s> Way<'s> {
         Ok(Attested { roll, ..attested })
     }
 
-    /// Goes on until the reader takes the voters of the membership block at `last` from this certificate; whether they
-    /// are new to it.
+    /// Adds transitions until `certificate` suffices to establish the voters of the membership block at `last`. Returns
+    /// whether the verifier has yet to learn those voters.
     pub(crate) fn approach(&mut self, last: Height, certificate: &Certificate) -> Result<bool, StoreError> {
         while let Some(leap) = self.leap(last)? {
             self.lead(leap)?;
@@ -98,7 +98,7 @@ impl<'s> Way<'s> {
         Ok(self.in_force < last)
     }
 
-    /// Whether the reader takes the voters of `later` from this certificate.
+    /// Whether enough trusted voters signed `certificate` for the verifier to accept the voters of `later`.
     fn is_known_to(&self, later: &Block, certificate: &Certificate) -> bool {
         consent(&self.electorate, self.settled, &later.electorate(), certificate).is_ok()
     }
@@ -110,7 +110,7 @@ impl<'s> Way<'s> {
         Ok(())
     }
 
-    /// Adds the next membership block, to be judged by the rules of the chain.
+    /// Adds the next membership block as a transition to be checked by the block validity rules.
     fn rule(&mut self, next: Height) -> Result<(), StoreError> {
         let block = self.store.block_at(next)?;
         let before = (!self.whole).then_some(self.in_force);
@@ -134,7 +134,7 @@ impl<'s> Way<'s> {
         (self.settled, self.whole) = (settled, whole);
     }
 
-    /// The next membership block up to `last` that cannot be reached by signatures alone, for it is a recovery.
+    /// The next membership block up to `last` that signatures alone cannot reach, because it is a forced recovery.
     fn leap(&self, last: Height) -> Result<Option<Height>, StoreError> {
         let far = self.term.plus(RECOVERY_LEAP);
         if last <= self.in_force || self.store.header_at(last)?.term < far {
@@ -149,7 +149,7 @@ impl<'s> Way<'s> {
         Ok(Some(leap))
     }
 
-    /// A certificate under the membership block at `height`, if one is kept.
+    /// A certificate made under the membership block at `height`, if the store has one.
     fn certificate_under(&self, height: Height) -> Result<Option<Certificate>, StoreError> {
         let end = self.store.view()?.height();
         let Some(certified) = self.store.certified_from(height)?.filter(|certified| *certified <= end) else {
@@ -161,8 +161,8 @@ impl<'s> Way<'s> {
         self.store.certificate(certified)
     }
 
-    /// The last change up to `last` of which the reader takes the first half from its certificate, which the second
-    /// half carries. That of the next one always is: those who are known had to sign it.
+    /// Binary search for the furthest `Joint` block up to `last` that the verifier can reach in one step, using the
+    /// certificate in its `Final` block. The next change always qualifies, because the trusted voters had to sign it.
     fn farthest(&self, last: Height) -> Result<Option<(Height, Certificate)>, StoreError> {
         let (mut low, mut high, mut farthest) = (self.in_force, last, None);
         while low < high {
@@ -181,7 +181,8 @@ impl<'s> Way<'s> {
         Ok(farthest)
     }
 
-    /// The first half of the last change that was completed up to `height`, and its certificate.
+    /// The height of the `Joint` block of the last change completed by `height`, and the certificate in its `Final`
+    /// block.
     fn change_to(&self, height: Height) -> Result<Option<(Height, Certificate)>, StoreError> {
         let mut at = self.store.header_at(height)?.membership;
         while at > self.in_force {
@@ -197,7 +198,7 @@ impl<'s> Way<'s> {
 }
 
 impl Store {
-    /// The header of a certificate with what makes it count, for a reader who does not know its voters.
+    /// Builds the certified header for `certificate`, including its voter set.
     pub(crate) fn attested(&self, certificate: &Certificate) -> Result<Attested, StoreError> {
         Ok(Attested {
             footing: self.footing(certificate.height)?,
@@ -206,13 +207,14 @@ impl Store {
         })
     }
 
-    /// Who votes at `height`; none where it is those of block 0.
+    /// Builds the proof of the voter set at `height`. Returns `None` if the genesis membership is in force.
     pub(super) fn roll(&self, height: Height) -> Result<Option<Roll>, StoreError> {
         let in_force = self.header_at(height)?.membership;
         self.roll_of(in_force, in_force == height)
     }
 
-    /// Who votes by the membership block at `in_force`, whose own header may stand `beside` this.
+    /// Builds the proof of the voter set of the membership block at `in_force`, or `None` for the genesis. If `beside`
+    /// is true, the header is omitted because the accompanying anchor contains it.
     pub(crate) fn roll_of(&self, in_force: Height, beside: bool) -> Result<Option<Roll>, StoreError> {
         let block = self.block_at(in_force)?;
         let Items::Membership(record) = &block.body().items else {
@@ -226,7 +228,7 @@ impl Store {
         Ok((in_force > Height::ZERO).then(roll))
     }
 
-    /// A membership block, with the one at `before` where the reader does not have that.
+    /// Builds the proof of a membership block. `before` is the height of the previous one, if the verifier lacks it.
     fn change(&self, block: &Block, before: Option<Height>) -> Result<Change, StoreError> {
         let height = block.header().height;
         let certified = match &block.body().items {
@@ -246,7 +248,8 @@ impl Store {
         })
     }
 
-    /// The first block above `before` whose header is `so`. Those above it must be so, too, and the one at `last` is.
+    /// Binary search for the first block above `before` whose header satisfies the predicate `so`. The predicate must
+    /// be monotonic and true at `last`.
     pub(super) fn first_header(
         &self,
         before: Height,

@@ -1,8 +1,8 @@
-//! Keeps the rules of membership blocks: what a membership must look like, who may change it, and in which two steps.
+//! Validity rules for memberships and membership changes.
 //!
-//! Invariants: Joint carries a request signed by enough organisations of the membership that it changes, Final is what
-//! was asked for, under a joint certificate; one change at a time; a slot is one data directory for ever. Block 0 is
-//! judged in `rules` itself.
+//! A change takes two blocks, and only one change can be in progress. The `Joint` block contains a request approved by
+//! enough organisations of the current membership. The `Final` block contains exactly the requested membership, and a
+//! certificate made under the joint membership. A slot is permanently tied to one data directory.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, TimeMs};
@@ -14,92 +14,95 @@ use crate::certificate::Certificate;
 use crate::limits::{MAX_LIFETIME_RANGE_MS, MAX_MEMBERS, MAX_NODES};
 use crate::membership::{Membership, MembershipRecord, Node, SignedRequest};
 
-/// Why a membership could not be in force.
+/// The reason why a membership is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipFault {
-    /// A list is longer than it may be.
+    /// The named list exceeds its limit.
     #[error("too many {0}")]
     TooMany(&'static str),
-    /// A list is not sorted by its first field, or holds one entry twice.
-    #[error("the {list} are not sorted and unique at `{at}`")]
+    /// A list is not sorted by its first field, or has a duplicate.
+    #[error("the {list} are out of order or duplicated at `{at}`")]
     Unsorted {
-        /// Which list.
+        /// The name of the list.
         list: &'static str,
-        /// The entry.
+        /// The offending entry.
         at: String,
     },
-    /// Two entries share what must tell them apart.
+    /// Two entries have the same value in a field that must be unique.
     #[error("two {list} have the same {what}: `{at}`")]
     Shared {
-        /// Which list.
+        /// The name of the list.
         list: &'static str,
-        /// What is the same.
+        /// The name of the field.
         what: &'static str,
-        /// The second entry.
+        /// The name of the second entry.
         at: String,
     },
-    /// An organisation is named that is not listed.
+    /// A node or member belongs to an organisation that is not in the membership.
     #[error("`{name}` belongs to organisation `{organisation}`, which is not listed")]
     UnknownOrganisation {
-        /// Whose.
+        /// The name of the node or member.
         name: String,
-        /// Which.
+        /// The name of the missing organisation.
         organisation: String,
     },
-    /// A key that must not be enrolled.
-    #[error("the key of `{0}` is not a sound Ed25519 key")]
+    /// The named entry's public key is invalid or weak.
+    #[error("the key of `{0}` is not a valid Ed25519 key")]
     UnsoundKey(String),
-    /// Nobody could decide anything.
+    /// The membership has no voters.
     #[error("there is no voter")]
     NoVoter,
-    /// A number is out of its range.
-    #[error("parameter {0} is out of its range")]
+    /// The named parameter is out of range.
+    #[error("parameter {0} is out of range")]
     Parameter(&'static str),
-    /// A node has a slot that is still to be given.
-    #[error("slot {0} is not below the next one to be given")]
+    /// A node's slot is not less than `next_slot`.
+    #[error("slot {0} is not less than next_slot")]
     SlotToCome(Slot),
 }
 
-/// Why a membership block was refused as a step of a change.
+/// The reason why a block is not a valid step of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeFault {
-    /// A genesis record above height 0.
-    #[error("the record of a genesis stands above height 0")]
+    /// A block above height 0 contains a genesis record.
+    #[error("a genesis record is only allowed at height 0")]
     GenesisAgain,
-    /// A change of membership needs certificates.
-    #[error("certificates are switched off, so the membership cannot change")]
+    /// Certificates are disabled, but a membership change needs one.
+    #[error("certificates are disabled, so the membership cannot change")]
     CertificatesOff,
-    /// The state journal begins with the network, or never.
-    #[error("state_proofs cannot change: they begin with the network or never")]
+    /// The request changes `state_proofs`, which is fixed at genesis.
+    #[error("state_proofs cannot change: it is fixed when the network is founded")]
     StateProofsChange,
-    /// A Joint block on a joint membership.
-    #[error("another change has not ended")]
+    /// A `Joint` block appears during joint consensus.
+    #[error("another membership change is still in progress")]
     ChangeUnderWay,
-    /// The request is of another network.
-    #[error("the request is of another network")]
+    /// The request is for another network.
+    #[error("the request is for another network")]
     RequestNetwork,
-    /// The request had expired.
+    /// The request had expired by the block's time.
     #[error("the request expired at {0}")]
     RequestExpired(TimeMs),
-    /// The request expects another membership block in force.
+    /// The request is based on a membership block other than the one in force.
     #[error("the request expects membership block {0}, which is not the one in force")]
     RequestExpected(Height),
-    /// Joint's membership is not the former one with the nodes that were asked for, and all former voters as outgoing.
-    #[error("the nodes are not the ones asked for with the former voters as outgoing, or more than the nodes changed")]
+    /// The `Joint` block's membership is not the joint membership that follows from the request.
+    #[error(
+        "the joint membership does not match the request: it must have the requested nodes, the current voters \
+         as outgoing, and no other changes"
+    )]
     NotAsAsked,
-    /// A new node gets a slot that was given before, or a slot would be forgotten.
-    #[error("slot {0} was given before: a new node gets a new one")]
+    /// A new node reuses a slot, or `next_slot` decreases.
+    #[error("slot {0} was already assigned: a new node needs a new slot")]
     SlotAgain(Slot),
-    /// A slot would change its data directory.
+    /// The request changes the incarnation (data directory) of an existing slot.
     #[error("slot {0} belongs to another data directory: a new directory is a new node with a slot of its own")]
     AnotherDirectory(Slot),
-    /// Approvals are not sorted by organisation, or one is there twice.
-    #[error("the approval of `{0}` is out of order or there twice")]
+    /// The approvals are not sorted by organisation, or have a duplicate.
+    #[error("the approval of `{0}` is out of order or duplicated")]
     ApprovalUnsorted(String),
-    /// An approval of an organisation that is not listed.
-    #[error("`{0}` is no organisation of the network")]
+    /// An approval is from an organisation that is not in the membership.
+    #[error("`{0}` is not an organisation of the network")]
     ApprovalUnknown(String),
-    /// An approval that does not verify.
+    /// An approval's signature is invalid.
     #[error("the approval of `{0}` is not signed by its key")]
     ApprovalSignature(String),
     /// Too few organisations approve.
@@ -107,24 +110,25 @@ pub enum ChangeFault {
     TooFewApprovals {
         /// How many there are.
         have: usize,
-        /// How many the parameters demand.
+        /// The number that the membership's parameters require.
         need: u32,
     },
-    /// A Final block where no Joint is in force, or another one.
+    /// A `Final` block does not refer to the `Joint` block in force, or none is in force.
     #[error("no Joint block at height {0} with this request is in force")]
     NoJoint(Height),
-    /// Final's membership is not the one that was asked for.
-    #[error("the membership is not the one that was asked for")]
+    /// The `Final` block's membership differs from the requested one.
+    #[error("the membership differs from the requested one")]
     NotTheAsked,
-    /// Final's certificate was not made under the joint membership.
+    /// The `Final` block's certificate was not made under the joint membership.
     #[error("the certificate was not made under the joint membership")]
     NotUnderJoint,
 }
 
-/// Whether a membership could be in force: sorted, unique, complete, with sound keys and parameters.
+/// Checks that a membership is well-formed: its lists are sorted, unique and within limits, the organisations that it
+/// refers to exist, and its keys and parameters are valid.
 ///
 /// # Errors
-/// The first thing that is wrong.
+/// The first check that fails.
 pub fn check_membership(membership: &Membership) -> Result<(), MembershipFault> {
     check_nodes("nodes", &membership.nodes, membership)?;
     check_nodes("outgoing nodes", &membership.outgoing, membership)?;
@@ -166,7 +170,7 @@ fn check_nodes(list: &'static str, nodes: &[Node], membership: &Membership) -> R
     unique(list, "name", nodes, |node| node.name.clone(), |node| node.name.clone())?;
     for node in nodes {
         sound(&node.name, &node.key)?;
-        // Outgoing voters may be of an organisation that leaves with them.
+        // An outgoing voter may belong to an organisation that is being removed too.
         if list == "nodes" {
             listed(&node.name, &node.organisation, membership)?;
         }
@@ -267,26 +271,27 @@ fn listed(name: &str, organisation: &str, membership: &Membership) -> Result<(),
 }
 
 impl ChainTip {
-    /// The hash of the membership block in force: what a request for a change expects.
+    /// The hash of the membership block in force, which a change request must give as `expected_hash`.
     #[must_use]
     pub fn membership_hash(&self) -> Hash {
         self.in_force.hash
     }
 
-    /// Hash of the request whose change is under way: its first half is in force.
+    /// The hash of the change request in progress, if a `Joint` block is in force.
     #[must_use]
     pub fn asked(&self) -> Option<Hash> {
         self.in_force.asked.as_ref().map(|asked| asked.request)
     }
 
-    /// The first half of the change that `request` asks for, as the next block can carry it.
+    /// Builds the `Joint` record for `request`, to go into the next block.
     #[must_use]
     pub fn begin_change(&self, request: SignedRequest) -> MembershipRecord {
         let membership = self.in_force.membership.joined_with(&request.request.membership);
         MembershipRecord::Joint { membership, request }
     }
 
-    /// The second half of the change under way, where `certificate` was made since the first one.
+    /// Builds the `Final` record of the change in progress. Returns `None` if there is none, or if `certificate` was
+    /// not made under the joint membership.
     #[must_use]
     pub fn end_change(&self, certificate: &Certificate) -> Option<MembershipRecord> {
         let asked = self.in_force.asked.as_ref()?;
@@ -298,7 +303,7 @@ impl ChainTip {
         })
     }
 
-    /// The rules of the one item of a membership block above height 0.
+    /// Validates the record of a membership block above height 0.
     pub(super) fn check_change(
         &self,
         block: &Block,
@@ -365,7 +370,8 @@ impl ChainTip {
         if membership != asked.membership.as_ref() {
             return Err(ChangeFault::NotTheAsked.into());
         }
-        // Made under Joint, so it certifies Joint itself or a descendant, and with either of them Joint.
+        // A certificate under the joint membership is for the `Joint` block or a descendant, so it proves that the
+        // `Joint` block is committed.
         if certificate.membership != joint {
             return Err(ChangeFault::NotUnderJoint.into());
         }
@@ -373,7 +379,7 @@ impl ChainTip {
     }
 }
 
-/// Promises are remembered by slot: it must never come to mean another directory.
+/// Peers record a node's watermark by slot, so a slot must never refer to a different data directory.
 fn check_slots(before: &Membership, asked: &Membership) -> Result<(), ChangeFault> {
     if asked.next_slot < before.next_slot {
         return Err(ChangeFault::SlotAgain(asked.next_slot));

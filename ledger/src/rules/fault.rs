@@ -1,6 +1,6 @@
-//! Keeps every way in which a block can break the rules, with a stable code and a sentence that names what is wrong.
+//! Block validation errors and their stable codes.
 //!
-//! Invariant: codes never change once published; the sentence may. The order is that of the checks.
+//! A published code never changes, but its message may. The variants are in the order of the checks.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs};
@@ -14,127 +14,127 @@ use crate::certificate::CertificateFault;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
-    /// Block 0 is not one that a genesis makes.
-    #[error("block 0: its {0} is not that of a genesis block")]
+    /// The named part of the genesis block is invalid.
+    #[error("block 0: invalid {0} for a genesis block")]
     WrongGenesis(&'static str),
-    /// The block that should carry the membership in force does not.
-    #[error("block {0} carries no membership")]
+    /// The block at this height was expected to be a complete membership block.
+    #[error("block {0} contains no membership")]
     NoMembership(Height),
-    /// A header of another version than the chain has.
-    #[error("header version {0} is not that of the chain")]
+    /// The header's version differs from the chain's.
+    #[error("header version {0} differs from the chain's version")]
     WrongVersion(u8),
-    /// Of another network.
-    #[error("the block is of network {0}")]
+    /// The block belongs to another network.
+    #[error("the block belongs to another network, {0}")]
     WrongNetwork(NetworkId),
-    /// Not the next height.
-    #[error("height {found} where {expected} must follow")]
+    /// The height is not one more than the parent's.
+    #[error("the height is {found}, expected {expected}")]
     WrongHeight {
-        /// In the header.
+        /// The height in the header.
         found: Height,
-        /// One more than the parent's.
+        /// The parent's height plus one.
         expected: Height,
     },
-    /// Follows on another block.
-    #[error("previous hash {found}, but the block before has hash {expected}")]
+    /// The header's `previous` is not the parent's hash.
+    #[error("the previous hash is {found}, but the parent's hash is {expected}")]
     WrongPrevious {
-        /// In the header.
+        /// The hash in the header's `previous` field.
         found: Hash,
-        /// The parent's.
+        /// The parent's hash.
         expected: Hash,
     },
-    /// Earlier than its parent.
+    /// The block's time is earlier than its parent's.
     #[error("time {found} is before the parent's {parent}")]
     TimeFalls {
-        /// In the header.
+        /// The time in the header.
         found: TimeMs,
-        /// The parent's.
+        /// The parent's time.
         parent: TimeMs,
     },
-    /// The root over the earlier blocks is not theirs.
-    #[error("chain_root is not that of the blocks before")]
+    /// The header's `chain_root` is not the Merkle root of the earlier blocks.
+    #[error("chain_root does not match the preceding blocks")]
     WrongChainRoot,
-    /// Of an earlier term than its parent.
+    /// The block's term is less than its parent's.
     #[error("term {found} is before the parent's {parent}")]
     TermFalls {
-        /// In the header.
+        /// The term in the header.
         found: Term,
-        /// The parent's.
+        /// The parent's term.
         parent: Term,
     },
-    /// A second opening block for one term.
-    #[error("term {0} was opened before")]
+    /// The block opens a term that has already started.
+    #[error("term {0} was already opened")]
     TermOpenedTwice(Term),
     /// A term that does not begin with an opening block.
     #[error("term {0} has no opening block")]
     TermNotOpened(Term),
-    /// Proposed by another node than the one that opened the term.
-    #[error("slot {found} proposed, but slot {leader} was elected for the term")]
+    /// The proposer is not the leader that opened the term.
+    #[error("slot {found} proposed the block, but slot {leader} is the leader of the term")]
     NotTheLeader {
-        /// In the header.
+        /// The proposer in the header.
         found: Slot,
-        /// Who opened the term.
+        /// The leader of the term.
         leader: Slot,
     },
-    /// Claims to know the result of itself or of a later block.
-    #[error("executed height {0} is not below the block's own")]
+    /// The execution commitment is for the block itself or a later one.
+    #[error("executed height {0} is not below the block's own height")]
     ExecutedAhead(Height),
-    /// Names an earlier height as executed than its parent.
+    /// The executed height is less than the parent's.
     #[error("executed height {found} is below the parent's {parent}")]
     ExecutedFalls {
-        /// In the header.
+        /// The executed height in the header.
         found: Height,
-        /// The parent's.
+        /// The parent's executed height.
         parent: Height,
     },
-    /// Names the height that its parent names, with another result.
-    #[error("executed height {0} is the parent's, but with another result")]
+    /// The execution commitment has the same height as the parent's, but a different result.
+    #[error("executed height {0} equals the parent's, but the result differs")]
     ExecutedChanged(Height),
-    /// Names another membership block than the one in force.
-    #[error("membership height {0} is not that of the membership in force")]
+    /// The header refers to a membership block other than the one in force.
+    #[error("the header refers to membership block {0}, which is not the one in force")]
     WrongMembershipHeight(Height),
-    /// Larger than a block may be.
-    #[error("{0} bytes are more than a block may have")]
+    /// The block exceeds the size limit. Contains its size in bytes.
+    #[error("the block is too large: {0} bytes")]
     TooLarge(usize),
-    /// More transactions than a block may have.
-    #[error("{0} transactions are more than a block may have")]
+    /// The block has more transactions than allowed.
+    #[error("the block has too many transactions: {0}")]
     TooManyTransactions(usize),
-    /// A transaction that would have to be remembered for longer than anyone keeps in mind.
-    #[error("a transaction expires at {0}, more than twice the longest lifetime after the block")]
+    /// A transaction expires so late that it would stay in the replay-protection set for too long.
+    #[error("a transaction expires at {0}, more than twice the maximum lifetime after the block's time")]
     ExpiryBeyondMemory(TimeMs),
-    /// Carries a certificate of a block that is not before it in this chain.
-    #[error("the certificate is of a block at height {0} that is not an ancestor")]
+    /// The block contains a certificate for a block that is not its ancestor.
+    #[error("the certificate is for a block at height {0} that is not an ancestor")]
     CertificateOfStranger(Height),
-    /// Carries a certificate that is not valid.
+    /// The block contains an invalid certificate.
     #[error("certificate: {0}")]
     Certificate(CertificateFault),
     /// An opening block without the vote of its own proposer.
     #[error("the vote of slot {0} for itself is missing")]
     NoOwnVote(Slot),
-    /// An opening block whose votes elect nobody.
+    /// The votes in an opening block are not a valid quorum.
     #[error("votes: {0}")]
     Votes(QuorumFault),
-    /// A membership that could not be in force.
+    /// The block contains an invalid membership.
     #[error("membership: {0}")]
     Membership(#[from] MembershipFault),
-    /// A change of membership that nobody may make, or not now.
+    /// The block is not a valid step of a membership change.
     #[error("change of membership: {0}")]
     Change(#[from] ChangeFault),
-    /// A recovery that is none.
+    /// The block is not a valid forced recovery.
     #[error("recovery: {0}")]
     Recovery(#[from] RecoveryFault),
-    /// Not signed at all; only block 0 may be so.
+    /// The block is unsigned, which only the genesis block may be.
     #[error("the proposer's signature is missing")]
     NotSigned,
-    /// Proposed by a slot that is no voter.
-    #[error("slot {0} proposed, but is no voter")]
+    /// The proposer is not a voter.
+    #[error("slot {0} proposed the block, but is not a voter")]
     UnknownProposer(Slot),
-    /// The signature is not the proposer's.
-    #[error("the signature is not that of slot {0}")]
+    /// The signature does not verify under the proposer's key.
+    #[error("the block is not signed by its proposer, slot {0}")]
     WrongSignature(Slot),
 }
 
 impl Fault {
-    /// Stable code, as findings and evidence carry it.
+    /// The stable, machine-readable code that appears in audit findings and evidence.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {

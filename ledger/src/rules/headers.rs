@@ -1,7 +1,7 @@
-//! Keeps what can be said of a block by its header alone: for whoever fetches the chain of headers long before bodies.
+//! Validation of headers without their bodies, for light clients and state sync.
 //!
-//! Invariant: what is refused here no whole block could make good. Membership blocks are never judged by their header:
-//! they say who may sign, so they are judged whole. That headers are final a certificate above them shows, not this.
+//! A header rejected here would be invalid with any body. Membership blocks determine who may sign, so they are always
+//! validated with their bodies. These checks do not show that a header is committed; that takes a certificate.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::{ChainTip, Fault};
 use crate::block::{Block, Header, Kind};
 use crate::membership::Membership;
 
-/// Proposers' signatures of many headers, to be verified in one batch.
+/// The proposer signatures of many headers, collected for batch verification.
 #[derive(Debug, Default)]
 pub struct ProposerClaims {
     claims: Vec<SignedHash>,
@@ -21,10 +21,10 @@ pub struct ProposerClaims {
 }
 
 impl ProposerClaims {
-    /// Takes note that `header` was signed, under the membership in force at its parent.
+    /// Adds a header's signature to the batch. `membership` must be the one in force at the header's parent.
     ///
     /// # Errors
-    /// Where it is not signed, or its proposer is no voter.
+    /// If the signature is missing or the proposer is not a voter.
     pub fn push(
         &mut self,
         membership: &Membership,
@@ -36,7 +36,7 @@ impl ProposerClaims {
         let voters = membership.voters().chain(&membership.outgoing);
         let mut keys = voters.filter(|node| node.slot == header.proposer).map(|node| node.key);
         let first = keys.next().ok_or(Fault::UnknownProposer(header.proposer))?;
-        // While joint, a slot may have two keys: the one that fits is the one to be noted.
+        // During joint consensus a slot may have two keys. Use the second if it verifies the signature.
         let other = keys.find(|key| *key != first && signature::verify(key, &hash, &signature));
         self.claims.push(SignedHash {
             key: other.unwrap_or(first),
@@ -47,34 +47,34 @@ impl ProposerClaims {
         Ok(())
     }
 
-    /// Forgets those up to `last`, for which something else makes up. They were noted in order of height.
+    /// Drops the signatures up to height `last`, once those blocks are proven in another way. They must have been
+    /// pushed in height order.
     pub fn forget(&mut self, last: Height) {
         let count = self.places.partition_point(|(height, _)| *height <= last);
         self.places.drain(..count);
         self.claims.drain(..count);
     }
 
-    /// What is to be verified.
     pub(super) fn claims(&self) -> &[SignedHash] {
         &self.claims
     }
 
-    /// How many there are.
+    /// The number of signatures in the batch.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.claims.len()
     }
 
-    /// Whether there is none.
+    /// Whether the batch has no signatures.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.claims.is_empty()
     }
 
-    /// Verifies all of them.
+    /// Verifies all signatures.
     ///
     /// # Errors
-    /// The height of the first that is wrong, and why.
+    /// The height and error of the first invalid one.
     pub fn check(&self) -> Result<(), (Height, Fault)> {
         if signature::verify_batch(&self.claims) {
             return Ok(());
@@ -88,11 +88,11 @@ impl ProposerClaims {
 }
 
 impl ChainTip {
-    /// Whether a block with this header may follow, but for what its body says and for its proposer's signature
-    /// ([`ProposerClaims`]).
+    /// Validates `header` as the next block and returns the new tip. Skips the rules about the body, and the proposer's
+    /// signature (see [`ProposerSignatures`]).
     ///
     /// # Errors
-    /// The first rule that it breaks; [`Fault::NoMembership`] for a membership block.
+    /// The first rule that the header breaks. [`BlockValidationError::NoMembership`] for a membership block.
     pub fn check_header(&self, header: &Header, hash: Hash) -> Result<Self, Fault> {
         if header.kind == Kind::Membership {
             return Err(Fault::NoMembership(header.height));
@@ -107,15 +107,19 @@ impl ChainTip {
     }
 }
 
-/// Whether the proposer's signature is good under `membership`, the one in force at the parent: while joint, with the
-/// slot's key of either set. All that a block needs whose hash is known to be in the chain: the hash binds the rest.
+/// Verifies the proposer's signature under `membership`, which must be the one in force at the parent. During joint
+/// consensus, the slot's key in either voter set is accepted.
+///
+/// This is the only check needed for a block whose hash is known to be in the chain, because the hash covers everything
+/// else.
 ///
 /// # Errors
-/// [`Fault::NotSigned`], [`Fault::UnknownProposer`], [`Fault::WrongSignature`].
+/// [`BlockValidationError::NotSigned`], [`BlockValidationError::UnknownProposer`] or
+/// [`BlockValidationError::WrongSignature`].
 pub fn check_proposer(membership: &Membership, block: &Block) -> Result<(), Fault> {
     let proposer = block.header().proposer;
     let signature = block.signature().ok_or(Fault::NotSigned)?;
-    // A survivor may have had no vote before.
+    // The survivor of a forced recovery may have been a learner, so use the new membership.
     let membership = block.recovery().map_or(membership, |(recovered, _)| recovered);
     let mut keys = membership
         .voters()

@@ -1,7 +1,7 @@
-//! Keeps the arithmetic of majorities over signature entries, for votes and certificates alike.
+//! Quorum checks over lists of signatures, for both votes and certificates.
 //!
-//! Invariants: entries are sorted by (slot, outgoing) and unique, every one verifies (a bad one spoils the list, so
-//! that there is one list for one meaning); while joint, the incoming and the outgoing voters each have a majority.
+//! A list must be sorted by (slot, outgoing) without duplicates. One invalid signature invalidates the whole list, so a
+//! valid list cannot be padded. During joint consensus, both the incoming and the outgoing voters need a majority.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Slot;
@@ -13,45 +13,45 @@ use crate::limits::MAX_SIGNATURE_ENTRIES;
 use crate::membership::Membership;
 use crate::vote::SignatureEntry;
 
-/// Why signature entries are no majority.
+/// The reason why a list of signatures is not a valid quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuorumFault {
-    /// More entries than there can be voters.
-    #[error("{0} signatures are more than there can be")]
+    /// The list has more entries than any membership can have voters.
+    #[error("too many signatures: {0}")]
     TooMany(usize),
-    /// Not sorted by (slot, outgoing), or the same twice.
-    #[error("the signature of slot {0} is out of order or there twice")]
+    /// The list is not sorted by (slot, outgoing), or has a duplicate.
+    #[error("the signature of slot {0} is out of order or duplicated")]
     Unsorted(Slot),
-    /// Of a slot that is no voter.
-    #[error("slot {0} is no voter")]
+    /// A signer is not in the voter set.
+    #[error("slot {0} is not a voter")]
     NotAVoter(Slot),
-    /// Marked as an outgoing voter's, but the slot's key is the same among the incoming ones.
-    #[error("slot {0} has one key only, its signature must not be marked as outgoing")]
+    /// An entry is marked as outgoing, although the slot has the same key among the incoming voters.
+    #[error("slot {0} has only one key, so its signature must not be marked as outgoing")]
     NotOutgoing(Slot),
-    /// The signature is not that of the slot's key.
-    #[error("the signature of slot {0} is wrong")]
+    /// A signature does not verify under the slot's key.
+    #[error("the signature of slot {0} is invalid")]
     WrongSignature(Slot),
-    /// All good, but too few.
-    #[error("{have} of {of} voters are no majority")]
+    /// Too few voters signed.
+    #[error("{have} of {of} voters are not a majority")]
     NoMajority {
-        /// Voters that signed.
+        /// The number of voters that signed.
         have: usize,
-        /// Voters that there are in this set.
+        /// The size of the voter set.
         of: usize,
     },
 }
 
-/// How many of `voters` are a majority.
+/// The size of the smallest majority of `voters` nodes.
 #[must_use]
 pub const fn majority(voters: usize) -> usize {
     (voters >> 1).saturating_add(1)
 }
 
-/// Whether `entries` are signatures of a majority (each majority, while joint) over what `statement` says for each
-/// voter.
+/// Checks that `entries` are valid signatures of a majority, or of both majorities during joint consensus. `statement`
+/// returns the hash that a given voter must have signed.
 ///
 /// # Errors
-/// Where an entry is out of order, of a stranger or not valid, or they are too few.
+/// If an entry is out of order, invalid or not from a voter, or if there are too few.
 pub fn check(
     membership: &Membership,
     entries: &[SignatureEntry],
@@ -60,10 +60,11 @@ pub fn check(
     check_unless(&membership.electorate(), entries, statement, false)
 }
 
-/// As [`check`], for signatures that may have been `verified` one by one.
+/// Like [`check`], but takes a voter set. Pass `verified = true` to skip signature verification if each signature has
+/// already been verified.
 ///
 /// # Errors
-/// As [`check`].
+/// See [`check`].
 pub fn check_unless(
     electorate: &Electorate,
     entries: &[SignatureEntry],
@@ -108,10 +109,10 @@ pub fn check_unless(
     demand(&electorate.outgoing, signed)
 }
 
-/// Whether a majority of `voters` has signed.
+/// Checks that `signed` is true for a majority of `voters`.
 ///
 /// # Errors
-/// [`QuorumFault::NoMajority`] where not.
+/// [`QuorumError::NoMajority`] otherwise.
 pub fn demand(voters: &[Voter], signed: impl Fn(&Voter) -> bool) -> Result<(), QuorumFault> {
     let (have, of) = (voters.iter().filter(|voter| signed(voter)).count(), voters.len());
     if have >= majority(of) {
@@ -121,7 +122,7 @@ pub fn demand(voters: &[Voter], signed: impl Fn(&Voter) -> bool) -> Result<(), Q
     }
 }
 
-/// The key that `entry` says it was made with.
+/// The key that must verify `entry`.
 fn key_of(electorate: &Electorate, entry: &SignatureEntry) -> Result<PublicKey, QuorumFault> {
     let named = electorate.signer(entry).ok_or(QuorumFault::NotAVoter(entry.slot))?;
     let mut others = electorate.voters.iter().filter(|voter| voter.slot == entry.slot);

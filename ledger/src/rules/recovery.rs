@@ -1,7 +1,7 @@
-//! Keeps the rules of a recovery: when the organisations' word stands in the place of a quorum that is lost.
+//! Validity rules for a forced recovery block, in which the organisations' approvals replace a lost quorum.
 //!
-//! Invariants: it names the block on which it stands, so it serves once and nowhere else; its term is out of reach for
-//! whoever was left behind, and nobody leads in it; its membership follows from the one before and the request alone.
+//! The request identifies the block's parent, so it cannot be replayed elsewhere. The block's term has no leader and is
+//! out of reach of the excluded nodes. The new membership is determined by the previous one and the request.
 
 use quipu_crypto::id::{BlockId, Height, Slot, TimeMs};
 
@@ -11,40 +11,40 @@ use crate::block::Block;
 use crate::membership::{Membership, MembershipRecord};
 use crate::recovery::{RECOVERY_LEAP, SignedRecovery};
 
-/// Why a block is no recovery.
+/// The reason why a forced recovery block is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryFault {
-    /// Its term is one that those left behind might reach.
-    #[error("its term is less than {RECOVERY_LEAP} above that of the block before")]
+    /// The term is low enough that the excluded nodes might reach it.
+    #[error("its term is less than {RECOVERY_LEAP} above the parent's term")]
     TermTooNear,
-    /// The request is of another network.
-    #[error("the request is of another network")]
+    /// The request is for another network.
+    #[error("the request is for another network")]
     Network,
-    /// The request had expired.
+    /// The request had expired by the block's time.
     #[error("the request expired at {0}")]
     Expired(TimeMs),
-    /// The request is to go on from another block.
-    #[error("the request is to go on from block {0}, which is not the one before")]
+    /// The request's tip is not the block's parent.
+    #[error("the request continues from block {0}, which is not the parent block")]
     Tip(BlockId),
-    /// The request expects another membership block in force.
+    /// The request is based on a membership block other than the one in force.
     #[error("the request expects membership block {0}, which is not the one in force")]
     Expected(Height),
-    /// The request says something else of what was certified than the certificate in the block.
-    #[error("the request says that block {0} was certified last, the certificate in the block is not of that one")]
+    /// The request's certified height does not match the certificate in the block.
+    #[error("the request gives block {0} as the last certified one, which does not match the certificate in the block")]
     Certified(Height),
-    /// It names a node that there is not.
-    #[error("slot {0}, or another one that it keeps, is no node of the network")]
+    /// The survivor or a learner is not a node of the network. Contains the survivor's slot.
+    #[error("the survivor (slot {0}) or one of the learners is not a node of the network")]
     UnknownNode(Slot),
     /// The membership does not follow from the one before and the request.
-    #[error("the membership is not what the request makes of the one before")]
+    #[error("the membership does not match the request")]
     NotAsAsked,
-    /// The organisations have not decided it.
+    /// The organisations' approvals are invalid or too few.
     #[error(transparent)]
     Approvals(ChangeFault),
 }
 
 impl ChainTip {
-    /// The record with which the chain goes on as `request` asks; none where it names a node that there is not.
+    /// Builds the membership record for a recovery request. Returns `None` if the request refers to an unknown node.
     #[must_use]
     pub fn recover(&self, request: SignedRecovery) -> Option<MembershipRecord> {
         let asked = &request.request;

@@ -1,7 +1,8 @@
-//! Keeps the check of senders' signatures, in batches over many blocks: the one costly rule.
+//! Batch verification of transaction signatures across blocks, which is the most expensive validity rule.
 //!
-//! Invariant: the verdict is that of verifying each alone. Who skips a transaction must have verified the very same
-//! bytes: an id does not cover the signature, so a known id with another signature is not a verified one.
+//! The result is the same as that of verifying each signature separately. A caller may skip a transaction only if it
+//! has verified exactly the same bytes: the id does not cover the signature, so a known id may come with an invalid
+//! one.
 
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_crypto::signature::{self, SignedHash};
@@ -10,36 +11,36 @@ use super::ProposerClaims;
 use crate::block::Block;
 use crate::transaction::SignedTransaction;
 
-/// Signatures in one batch: beyond some hundreds it saves no more, and this bounds the memory.
+/// The maximum number of signatures in a batch, which bounds memory use. Batching gains little beyond a few hundred.
 pub const BATCH: usize = 2048;
 
-/// A transaction that must not stand in a block.
+/// A transaction that makes its block invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("block {height}, transaction {position} ({id}): {fault}")]
 pub struct BadTransaction {
-    /// Height of the block.
+    /// The height of the block.
     pub height: Height,
-    /// Index in it.
+    /// The transaction's zero-based index in the block.
     pub position: u32,
-    /// Whose.
+    /// The transaction's id.
     pub id: TransactionId,
-    /// What is wrong.
+    /// Why the transaction is invalid.
     pub fault: TransactionFault,
 }
 
-/// Why a transaction must not stand in a block.
+/// The reason why a transaction makes its block invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransactionFault {
-    /// It was signed for another network.
+    /// The transaction was signed for another network.
     #[error("it was signed for another network")]
     WrongNetwork,
-    /// The signature is not its sender's.
-    #[error("the signature is not its sender's")]
+    /// The signature does not verify under the sender's key.
+    #[error("it is not signed by its sender")]
     WrongSignature,
 }
 
 impl TransactionFault {
-    /// Stable code.
+    /// The stable, machine-readable code of this error.
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
@@ -49,20 +50,20 @@ impl TransactionFault {
     }
 }
 
-/// Checks every transaction of `blocks`.
+/// Checks the network and signature of every transaction in `blocks`.
 ///
 /// # Errors
-/// The first that is of another network than its block, or whose signature is not its sender's.
+/// The first transaction that has an invalid signature or is for another network than its block.
 pub fn check(blocks: &[&Block]) -> Result<(), BadTransaction> {
     check_unless(blocks, |_| false)
 }
 
-/// Checks every transaction of `blocks` but the signatures of those that `verified` knows.
+/// Like [`check`], but skips the signature of each transaction for which `verified` returns true.
 ///
-/// `verified` must answer for the whole transaction, its signature included: compare the bytes, not the id.
+/// `verified` must compare the transaction's bytes, including the signature, not just its id.
 ///
 /// # Errors
-/// The first that is of another network than its block, or whose signature is not its sender's.
+/// See [`check`].
 pub fn check_unless(
     blocks: &[&Block],
     mut verified: impl FnMut(&SignedTransaction) -> bool,
@@ -77,7 +78,7 @@ pub fn check_unless(
                 id: transaction.id(),
             };
             if transaction.body().network != header.network {
-                // Everything before it is checked first, so that the first fault is named.
+                // Verify the pending batch first, so that the earliest error is reported.
                 flush(&mut batch)?;
                 return Err(place.bad(TransactionFault::WrongNetwork));
             }
@@ -92,11 +93,11 @@ pub fn check_unless(
     flush(&mut batch)
 }
 
-/// What must verify for every transaction of `blocks` to be good, as [`check_unless`] judges it, and for every
-/// signature in `proposers`; none where a transaction is of another network than its block.
+/// Collects the signatures in `proposers` and those that [`check_unverified`] would verify. Returns `None` if a
+/// transaction is for another network than its block.
 ///
-/// All may go in one batch: alone, a signature takes as long as five more in a batch. Which is bad, [`check_unless`]
-/// and [`ProposerClaims::check`] say.
+/// The caller can verify them in one batch, which matters because a lone signature costs as much as five more in a
+/// batch. If that fails, [`check_unverified`] and [`ProposerSignatures::check`] identify the invalid one.
 pub fn claims(
     blocks: &[&Block],
     proposers: &ProposerClaims,
