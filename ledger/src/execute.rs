@@ -111,7 +111,7 @@ pub struct Written {
     pub deleted: bool,
 }
 
-/// The pruning boundary of the replay-protection set after a block with this time. Entries that expire before the
+/// The pruning boundary of the replay-protection set after a block with this time. Entries that expire at or before the
 /// boundary are dropped.
 #[must_use]
 pub const fn replay_boundary(time: TimeMs) -> TimeMs {

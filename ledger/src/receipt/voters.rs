@@ -25,8 +25,8 @@ use crate::vote::SignatureEntry;
 pub(crate) struct Voters {
     network: NetworkId,
     in_force: BlockId,
-    /// The last term that a quorum or the organisations vouched for. A large jump from it indicates a
-    /// forced recovery. An uncertified `Joint` block does not update it, because only its proposer signed that block
+    /// The last term that a quorum or the organisations vouched for. A jump of [`RECOVERY_TERM_JUMP`] from it indicates
+    /// a forced recovery. An uncertified `Joint` block does not update it, because only its proposer signed that block
     /// and could have chosen any term.
     term: Term,
     electorate: Electorate,

@@ -85,10 +85,7 @@ pub enum ChangeFault {
     #[error("the request expects membership block {0}, which is not the one in force")]
     RequestExpected(Height),
     /// The `Joint` block's membership is not the joint membership that follows from the request.
-    #[error(
-        "the joint membership does not match the request: it must have the requested nodes, the current voters \
-         as outgoing, and no other changes"
-    )]
+    #[error("the joint membership must have the requested nodes, the current voters as outgoing, and no other changes")]
     NotAsAsked,
     /// A new node reuses a slot, or `next_slot` decreases.
     #[error("slot {0} was already assigned: a new node needs a new slot")]
@@ -108,7 +105,7 @@ pub enum ChangeFault {
     /// Too few organisations approve.
     #[error("{have} approvals, {need} are needed")]
     TooFewApprovals {
-        /// How many there are.
+        /// The number of approvals in the request.
         have: usize,
         /// The number that the membership's parameters require.
         need: u32,

@@ -129,7 +129,7 @@ pub enum Fault {
     #[error("slot {0} proposed the block, but is not a voter")]
     UnknownProposer(Slot),
     /// The signature does not verify under the proposer's key.
-    #[error("the block is not signed by its proposer, slot {0}")]
+    #[error("invalid signature of the proposer, slot {0}")]
     WrongSignature(Slot),
 }
 

@@ -15,7 +15,7 @@ use crate::recovery::{RECOVERY_LEAP, SignedRecovery};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryFault {
     /// The term is low enough that the excluded nodes might reach it.
-    #[error("its term is less than {RECOVERY_LEAP} above the parent's term")]
+    #[error("its term is less than {} above the parent's term", RECOVERY_LEAP)]
     TermTooNear,
     /// The request is for another network.
     #[error("the request is for another network")]

@@ -35,7 +35,7 @@ pub enum TransactionFault {
     #[error("it was signed for another network")]
     WrongNetwork,
     /// The signature does not verify under the sender's key.
-    #[error("it is not signed by its sender")]
+    #[error("the sender's signature is invalid")]
     WrongSignature,
 }
 
