@@ -1,8 +1,10 @@
-//! Keeps how a node gets what it did not see: certified headers, an image of the state, and what happened before.
+//! State sync: fetching certified headers, a state snapshot and old blocks from peers.
 //!
-//! Invariants: nobody who sends something is believed, and whoever sends what is false is named ([`Deceit`]); a node's
-//! own store stays as it is until the new one is whole. A network without certificates has no snapshots: nothing would
-//! show which chain is final. [`Arrival`] has the order of the steps. Leaves whom to ask to the node.
+//! Peers are not trusted. Everything they send is verified, and invalid data is reported as [`InvalidSyncData`] so that
+//! the node can ban the sender. The node's own store is not replaced until the new one is complete. A network without
+//! certificates cannot use snapshots, because nothing would prove which chain is final.
+//!
+//! [`SnapshotDownload`] lists the steps. The node chooses the peers and does the network I/O.
 
 mod arrival;
 mod assemble;
@@ -31,48 +33,49 @@ pub use run::{HeaderLink, HeaderRun, RunFault};
 
 use crate::store::{OpenError, StoreError};
 
-/// What somebody sent that is not true: whoever it was is not to be asked again.
+/// Invalid data from a sync peer. The node should not ask that peer again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Deceit {
-    /// Headers that are not those of this chain.
-    #[error("it sent false headers: {0}")]
+    /// The headers are not a valid, certified continuation of this chain.
+    #[error("the peer sent invalid headers: {0}")]
     Headers(#[from] RunFault),
-    /// A manifest that its signer did not sign, or of another network.
-    #[error("it sent a manifest that is not its own, or of another network")]
+    /// The manifest is not signed by its sender, or belongs to another network.
+    #[error("the peer sent a manifest that it did not sign, or that belongs to another network")]
     Manifest,
-    /// Bytes without the hash that was asked for.
-    #[error("it sent a false chunk: its bytes do not have the hash {0}")]
+    /// The chunk does not have the requested hash.
+    #[error("the peer sent an invalid chunk: its contents do not have the hash {0}")]
     Chunk(Hash),
-    /// The manifest that it signed leads to another state than the network has.
-    #[error("it signed a false manifest: its image of height {0} is not the state that a certified header names")]
+    /// The snapshot that the peer signed at this height is not the network's certified state.
+    #[error("the peer signed an invalid manifest: its snapshot at height {0} does not match the certified state")]
     State(Height),
-    /// The manifest that it signed is of another history than the certified one, which a recovery may have given up.
-    #[error("it signed a manifest of another history: its block {0} is not the certified one")]
+    /// The peer's manifest refers to a block outside the certified chain, perhaps one that a forced recovery discarded.
+    #[error("the peer signed a manifest of another chain: its block {0} is not the certified one")]
     History(Height),
-    /// A block that is not the one in the chain.
-    #[error("it sent a false block {height}")]
+    /// The block does not match the verified header at its height.
+    #[error("the peer sent a block {height} that does not match the certified chain")]
     Block {
-        /// Which.
+        /// The height of the invalid block.
         height: Height,
     },
-    /// Results that are not those that the chain names.
-    #[error("it sent false results of block {height}, or of one shortly before it")]
+    /// The transaction results do not match the results chain in the certified headers.
+    #[error("the peer sent invalid results for block {height}, or for a block shortly before it")]
     Results {
-        /// Which.
+        /// The last height of the range in which the mismatch was detected.
         height: Height,
     },
 }
 
-/// Why something was not taken in.
+/// An error during state sync or backfill.
 #[derive(Debug, thiserror::Error)]
 pub enum ArrivalError {
-    /// It is false.
+    /// A peer sent invalid data.
     #[error(transparent)]
     Deceit(#[from] Deceit),
-    /// The network has certified a chain that contradicts what this node knows to be committed.
+    /// The network has certified a chain that conflicts with a block that this node knows to be committed.
     #[error(
-        "the certified chain of the others contradicts block {0}, which this node knows to be committed: nothing was \
-         changed. One of the two is forged; compare `quipu verify` of this directory with that of the others"
+        "the peers' certified chain contradicts block {0}, which this node knows to be committed. Nothing \
+             was changed. One of the two chains is forged; run `quipu verify` on this directory and on a \
+             peer's, and compare"
     )]
     Conflict(Height),
     /// The store failed.
@@ -81,12 +84,12 @@ pub enum ArrivalError {
     /// A store could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// A file or folder.
+    /// An operation on a file or directory failed.
     #[error("{}: {source}", path.display())]
     File {
-        /// Which.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
 }

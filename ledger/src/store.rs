@@ -1,9 +1,14 @@
-//! Keeps the one RocksDB of a node: the chain, what the node promised, and what follows from executing the chain.
+//! A node's RocksDB database: the log of blocks, Raft's durable state, and the data derived by executing the blocks.
 //!
-//! Invariants: one thread writes the log (`log`), one [`Executor`] writes what is derived; the log is never cut at or
-//! below what is executed; after a write has failed nothing is written any more. Derived families may be behind the
-//! log after a crash, but never among themselves. Damaged blocks are written back by their hash (`repair`). Leaves
-//! whether a block may be appended to `rules`.
+//! Invariants:
+//!
+//! - One thread writes the log ([`Store::write_log`]), and one [`Executor`] writes the derived data.
+//! - Executed blocks are never truncated.
+//! - A failed write poisons the store: it rejects all later writes.
+//! - After a crash the derived column families may lag behind the log, but they are all at the same height.
+//! - A corrupt block is only replaced by a block with the hash that the chain expects.
+//!
+//! The store checks that blocks link to each other. The caller checks all other validity rules.
 
 mod arrival;
 mod bare;
@@ -70,7 +75,7 @@ pub(crate) use unread::{Counts, Unread};
 pub use view::{FoundTransaction, HistoryItem, Page, RawRecords, ReadView};
 pub use workers::Workers;
 
-/// An open store. Cheap to clone, and used from several threads.
+/// A handle to an open store. It is cheap to clone and can be shared between threads.
 #[derive(Clone)]
 pub struct Store(Arc<Inner>);
 
@@ -82,19 +87,19 @@ struct Inner {
     incarnation: Incarnation,
     /// The last block of the log, and the last executed height.
     position: Mutex<Position>,
-    /// What is not here, and known to be so.
+    /// The ranges that are absent because of state sync or pruning.
     missing: Mutex<Missing>,
-    /// Of which heights others are offered an image of the state.
+    /// The heights of the snapshots being served, which limit pruning.
     offered: Mutex<Vec<Height>>,
-    /// Held while records are derived: what is fetched late and what is executed may speak of one transaction.
+    /// Held while writing derived records, because backfill and execution may index the same transaction id.
     deriving: Mutex<()>,
-    /// Why nothing is written any more.
+    /// The reason why the store rejects writes, once it does.
     poison: OnceLock<String>,
     executor_exists: AtomicBool,
-    /// What paths between blocks are made of.
+    /// Cached subtree roots of the Merkle tree under `chain_root`.
     pieces: Mutex<Pieces>,
     reclaimer: Mutex<Reclaimer>,
-    /// Whether the log ended in damaged records when the store was opened, and was cut there.
+    /// Whether the log had a corrupt tail when the store was opened.
     cut_at_opening: bool,
 }
 
@@ -102,15 +107,16 @@ struct Inner {
 struct Position {
     tip: BlockId,
     executed: Height,
-    /// The replay memory has all that expire later than this; not known before a block is executed.
+    /// The replay-protection set has every executed transaction that expires after this time. `None` until a block is
+    /// executed through this handle.
     remembers_after: Option<TimeMs>,
 }
 
 impl Store {
-    /// Makes a store in `dir` that begins with block 0.
+    /// Creates a store in `dir` with `genesis` as block 0.
     ///
     /// # Errors
-    /// Where there is one already, or `dir` cannot be written.
+    /// If `dir` already holds a store or cannot be written.
     pub fn create(
         dir: &Path,
         network: NetworkId,
@@ -120,10 +126,10 @@ impl Store {
         Self::create_with(dir, network, genesis, incarnation, &StoreOptions::default())
     }
 
-    /// [`Self::create`], tuned.
+    /// Like [`Self::create`], with the given options.
     ///
     /// # Errors
-    /// As [`Self::create`].
+    /// Like [`Self::create`].
     pub fn create_with(
         dir: &Path,
         network: NetworkId,
@@ -132,7 +138,8 @@ impl Store {
         settings: &StoreOptions,
     ) -> Result<Self, OpenError> {
         let database = Database::open(dir, settings, &Mode::Create)?;
-        // A format stands in the batch that makes a store, so one without it was cut short and holds nothing.
+        // The format version is written in the first batch, so a database without it is an interrupted creation and is
+        // empty.
         if database.format()?.is_some() {
             return Err(OpenError::Exists { dir: dir.to_owned() });
         }
@@ -149,23 +156,24 @@ impl Store {
     /// Opens the store in `dir`.
     ///
     /// # Errors
-    /// Where there is none, it is in use, of another format, or damaged at its ends.
+    /// If there is no store, it is in use or has another format version, or its metadata or the header at its executed
+    /// height is corrupt.
     pub fn open(dir: &Path) -> Result<Self, OpenError> {
         Self::open_with(dir, &StoreOptions::default())
     }
 
-    /// [`Self::open`], tuned.
+    /// Like [`Self::open`], with the given options.
     ///
     /// # Errors
-    /// As [`Self::open`].
+    /// Like [`Self::open`].
     pub fn open_with(dir: &Path, settings: &StoreOptions) -> Result<Self, OpenError> {
         Self::load(Database::open(dir, settings, &Mode::Write)?, settings)
     }
 
-    /// Opens the store in `dir` without writing anything into it; RocksDB's own text log goes to `scratch`.
+    /// Opens the store in `dir` read-only. RocksDB's info log goes to `scratch`, so nothing is written into `dir`.
     ///
     /// # Errors
-    /// As [`Self::open`]; a store in use is not noticed.
+    /// Like [`Self::open`], except that use by another process is not detected.
     pub fn open_read_only(dir: &Path, scratch: &Path) -> Result<Self, OpenError> {
         let settings = StoreOptions::default();
         Self::load(Database::open(dir, &settings, &Mode::Read(scratch))?, &settings)
@@ -222,56 +230,59 @@ impl Store {
         self.0.network
     }
 
-    /// The incarnation of the node that this is the store of.
+    /// The incarnation of the node that owns this store.
     #[must_use]
     pub fn incarnation(&self) -> Incarnation {
         self.0.incarnation
     }
 
-    /// The directory that it is in.
+    /// The store's directory.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.0.database.dir()
     }
 
-    /// Whether the log ended in damaged records when the store was opened: it was cut there, behind what is executed.
+    /// Whether the log had a corrupt tail when the store was opened. That tail, which lies above the executed height,
+    /// was truncated (or is ignored, if the store is read-only).
     #[must_use]
     pub fn cut_at_opening(&self) -> bool {
         self.0.cut_at_opening
     }
 
-    /// Why the store refuses writes, where it does.
+    /// The reason why the store rejects writes, if a write has failed or the store is closed.
     #[must_use]
     pub fn poisoned(&self) -> Option<&str> {
         self.0.poison.get().map(String::as_str)
     }
 
-    /// Bytes that are free for this process on the store's file system.
+    /// The bytes available to this process on the store's file system.
     ///
     /// # Errors
-    /// Where the file system does not answer.
+    /// If the file system cannot be queried.
     pub fn free_space(&self) -> Result<u64, StoreError> {
         let answer = rustix::fs::statvfs(self.dir()).map_err(|error| StoreError::System {
-            what: "asking for free space",
+            what: "querying free disk space",
             error: error.to_string(),
         })?;
         Ok(answer.f_bavail.saturating_mul(answer.f_frsize))
     }
 
-    /// Brings everything that is in memory into tables.
+    /// Flushes all memtables, which makes the derived data durable.
     ///
     /// # Errors
-    /// Where the database fails.
+    /// If the store is poisoned or the flush fails, which poisons it.
     pub fn flush(&self) -> Result<(), StoreError> {
         self.check_writable()?;
         self.0.database.flush().map_err(|error| self.poison(error))
     }
 
-    /// Ends all writing, for a clean stop. Everything is in tables then, so that the next start replays nothing; merges
-    /// under way are given up, for a process that ends would wait for them, on a busy machine for a minute.
+    /// Prepares a clean shutdown and rejects further writes.
+    ///
+    /// Memtables are flushed, so that the next start has nothing to replay. Running compactions are cancelled, because
+    /// waiting for them could delay the exit by a minute on a busy machine.
     ///
     /// # Errors
-    /// Where the database fails.
+    /// If the flush fails.
     pub fn close(&self) -> Result<(), StoreError> {
         self.flush()?;
         self.0.poison.get_or_init(|| "it is closed".to_owned());
@@ -288,14 +299,14 @@ impl Store {
         }
     }
 
-    /// Refuses all writes from now on, and gives the reason back.
+    /// Rejects all future writes because of `error`, and returns it.
     fn poison(&self, error: StoreError) -> StoreError {
         self.0.poison.get_or_init(|| error.to_string());
         error
     }
 
     fn position(&self) -> MutexGuard<'_, Position> {
-        // Whoever panics while holding it has changed nothing: each change is one assignment.
+        // A panic cannot leave the position inconsistent, because each update is a single assignment.
         self.0.position.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -323,7 +334,7 @@ impl Store {
     }
 }
 
-/// The stored chain, for certificates of earlier blocks. One that cannot be read is not there.
+/// Access to the stored chain, for verifying certificates of earlier blocks. An unreadable block counts as absent.
 impl Ancestors for Store {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
         let header = Self::header(self, height).ok()??;
@@ -346,7 +357,7 @@ fn read_executed(database: &Database) -> Result<Option<Executed>, StoreError> {
     read_meta(database, meta::EXECUTED, |bytes| codec::decode(bytes, 256))
 }
 
-/// Reads a record of `meta`.
+/// Reads and decodes a record of the `meta` column family.
 fn read_meta<T>(
     database: &Database,
     key: &[u8],

@@ -1,8 +1,12 @@
-//! Keeps the full offline verification of a chain: every rule, then a replay, and for a copy record for record.
+//! Offline verification of a chain: checking every rule, executing the blocks again, and comparing the stored records.
 //!
-//! Invariants: nothing is believed but the genesis block that is given, and nothing is written into the copy. The
-//! verdict is a function of the copy and that block, however many threads share the work; memory does not grow with the
-//! chain; damage becomes a finding, never a panic. Leaves making the genesis block from its file to the caller.
+//! A *copy* is a stopped node's data, or a backup of it. A *finding* is something wrong with the chain or the copy.
+//!
+//! - Only the genesis block is trusted. The caller builds it from the genesis file.
+//! - The copy is never written to.
+//! - The report depends only on the copy and the genesis block, not on the number of threads.
+//! - Memory use does not grow with the length of the chain.
+//! - Corruption produces a finding, never a panic.
 
 mod against;
 mod audit;
@@ -49,14 +53,14 @@ use crate::membership::Membership;
 use crate::rules::ChainTip;
 use crate::snapshot::SignedManifest;
 
-/// Verifies the copy in `dir`, which is a node's directory or its data directory, against the block that its genesis
-/// file makes. The report says what is wrong; an error says that nothing was verified.
+/// Verifies the copy in `dir`, a node's directory or its data directory, against the block `genesis`. Problems with the
+/// copy are findings in the report. An error means that verification could not be carried out.
 ///
-/// Must not be called for the directory of a store that this very process has open.
+/// Must not be called on a store that this process has open.
 ///
 /// # Errors
-/// Where there is no copy, it is in use or of another format, the system cannot read it, or the scratch directory
-/// fails.
+/// If there is no copy, it is in use or has another format version, the system cannot read it, or the scratch directory
+/// is unusable.
 pub fn run(
     dir: &Path,
     genesis: &Block,
@@ -66,10 +70,10 @@ pub fn run(
     run_with(dir, genesis, options, &mut None, progress)
 }
 
-/// [`run`] with all that there is to look at, and what the chain shows of an image of the state that a node has signed.
+/// Like [`run`] at [`Level::Replay`], and also checks a signed snapshot manifest against the replayed state.
 ///
 /// # Errors
-/// As [`run`].
+/// Like [`run`].
 pub fn judge_image(
     dir: &Path,
     genesis: &Block,
@@ -125,7 +129,7 @@ fn audit_copy(
     let whole = absent.is_none() && options.level == Level::Replay;
     let stored_at = beside::executed_height(copy);
     let replay = whole.then(|| match image {
-        // Made of all that a node stores.
+        // Checking a snapshot needs every record that a node stores, including the journal entries.
         Some(_) => Replay::whole(&scratch.join("replay"), genesis),
         None => Replay::scratch(scratch, genesis, stored_at),
     });
@@ -145,11 +149,11 @@ fn audit_copy(
     audit.finish()
 }
 
-/// Verifies the chain that `source` hands over, against the block that its genesis file makes. There is no state beside
-/// it to compare with the replay: what headers name of it is all that can be wrong.
+/// Verifies the chain from `source` against the block `genesis`. A source has no stored state, so the replay is only
+/// compared with the execution commitments in the headers.
 ///
 /// # Errors
-/// Where the genesis is none, or the scratch directory fails.
+/// If `genesis` is not a valid block 0, or the scratch directory is unusable.
 pub fn run_source(
     source: &mut dyn Source,
     genesis: &Block,
@@ -162,12 +166,13 @@ pub fn run_source(
     alone(source, genesis, replay, scratch.path(), options, progress)
 }
 
-/// [`run_source`], and keeps what the replay has made: in `into`, where there is no store yet, lies the store of a node
-/// with that incarnation then, which has executed all of the chain. Where something is wrong, it ends with the last
-/// block that was found good; what is to become of it is for the caller to say.
+/// Like [`run_source`], but keeps the replay as a node's store with the given incarnation, in the new directory `into`.
+///
+/// If there are findings, the store ends at the last block that passed the chain rules, and the caller decides whether
+/// to keep it.
 ///
 /// # Errors
-/// As [`run_source`], or where no store can be made in `into`.
+/// Like [`run_source`], or if no store can be created in `into`.
 pub fn import(
     source: &mut dyn Source,
     genesis: &Block,
@@ -184,7 +189,7 @@ pub fn import(
     alone(source, genesis, Some(replay), scratch.path(), options, progress)
 }
 
-/// Blocks without anything beside them.
+/// Verifies a source that has only blocks, without stored records.
 fn alone(
     source: &mut dyn Source,
     genesis: &Block,
@@ -207,16 +212,14 @@ fn alone(
     audit.finish()
 }
 
-#[allow(clippy::needless_pass_by_value)] // as `map_err` hands it over
+#[allow(clippy::needless_pass_by_value)] // `map_err` passes the error by value
 fn no_scratch(error: std::io::Error) -> VerifyError {
     VerifyError::Scratch(error.to_string())
 }
 
-/// Where `first`, the block 0 that was found, is a sound one, but not the given one: is it another network, or another
-/// genesis file?
+/// Returns a finding if `first` is a well-formed block 0 of a different network than `genesis`.
 ///
-/// The members of a network know it by its genesis file, so a file that names one of the same node keys is meant to be
-/// this network's.
+/// If the two share a node key, the genesis file was probably meant for this network, so the finding blames the file.
 pub(crate) fn not_of(first: RawBlock, genesis: &Block) -> Option<Finding> {
     let Read::Whole(found) = first.open(Height::ZERO).ok()? else {
         return None;
@@ -224,7 +227,7 @@ pub(crate) fn not_of(first: RawBlock, genesis: &Block) -> Option<Finding> {
     stranger(&found, &ChainTip::genesis(genesis).ok()?)
 }
 
-/// What is wrong with a sound block 0, where it names another network than the given one does.
+/// The finding for a well-formed block 0 whose network id differs from that of `genesis`, if it does.
 fn stranger(found: &Block, genesis: &ChainTip) -> Option<Finding> {
     let (found_id, given_id) = (found.header().network, genesis.network());
     if found_id == given_id {
@@ -236,12 +239,13 @@ fn stranger(found: &Block, genesis: &ChainTip) -> Option<Finding> {
     let kin = kin.iter().any(|key| given.contains(key));
     let (kind, detail) = if kin {
         let detail = format!(
-            "the genesis file is not the one that this network was made from: it makes network {given_id}, the copy \
-             is of network {found_id}"
+            "the genesis file is not the one that this network was made from: it defines network \
+                 {given_id}, but the copy belongs to network {found_id}"
         );
         (Kind::WrongGenesis, detail)
     } else {
-        let detail = format!("the copy is of another network: {found_id}, the genesis file makes {given_id}");
+        let detail =
+            format!("the copy belongs to another network: {found_id}, but the genesis file defines {given_id}");
         (Kind::WrongNetwork, detail)
     };
     Some(kind.at(Place::Copy, detail))

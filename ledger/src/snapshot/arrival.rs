@@ -1,9 +1,8 @@
-//! Keeps a store in the making, beside the one that a node has: what arrived of headers, chunks and blocks, and what is
-//! wanted next.
+//! The state-sync state machine, and the staging directory in which it builds a new store.
 //!
-//! Invariants: everything that was judged is kept in the folder, so that after any end of the process only the rest is
-//! fetched; chunks are kept by their hash, whoever's manifest listed them; nothing here touches the node's own store
-//! before `install`. Leaves whom to ask to the node.
+//! Verified data is saved in the staging directory, so a restarted node fetches only what is still missing. Chunks are
+//! saved by hash and can be reused with another peer's manifest. The node's own store is not replaced before
+//! [`SnapshotDownload::install`].
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,17 +23,17 @@ use crate::execute::replay_boundary;
 use crate::rules::ChainTip;
 use crate::store::{BlockDamage, Executor, Gap, LogChange, Store, StoreError, StoreOptions};
 
-/// The store in the making.
+/// The subdirectory with the staging store.
 const STORE: &str = "store";
-/// The manifest whose chunks are fetched.
+/// The file with the manifest of the snapshot being downloaded.
 const MANIFEST: &str = "manifest";
-/// The chunks.
+/// The subdirectory with the downloaded chunks, each named by its hash.
 const CHUNKS: &str = "chunks";
 
-/// What is to be fetched next.
+/// What a [`SnapshotDownload`] needs next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// A manifest, from anybody.
+    /// A snapshot manifest, from any peer.
     Manifest,
     /// The chunk with this hash.
     Chunk(Hash),
@@ -42,40 +41,41 @@ pub enum Wanted {
     Headers(Height),
     /// The blocks from the second height down to the first, with their results.
     Blocks(Height, Height),
-    /// Nothing: [`Arrival::assemble`] it.
+    /// The download is complete: call [`SnapshotDownload::assemble`].
     Nothing,
 }
 
-/// A store in the making. What is fetched, in this order:
+/// A state sync in progress. The steps are:
 ///
-/// 1. a *state image*: the state after some height, in chunks, with a manifest that its sender has signed;
-/// 2. the *headers* of the whole chain, in runs that end under a certificate each, by a membership that is followed
-///    from genesis on, up to one that names what came of the image's height or of a later one;
-/// 3. the *blocks* of the time in which transactions are remembered, with their results: of them the replay memory is
-///    made anew;
-/// 4. then [`Self::assemble`] executes what follows on the image and compares, and [`Self::install`] puts the new store
-///    in the place of the old one. What lies below, the node fetches while it takes part already ([`Past`]).
+/// 1. Fetch a *snapshot*: the state after some height, in chunks, with a manifest signed by the sender.
+/// 2. Fetch the chain's *headers* in certified batches, following membership changes from the genesis, until one
+///    commits to the execution result at or above the snapshot's height.
+/// 3. Fetch the *blocks* and results whose transactions may not have expired, to rebuild the replay-protection set.
+/// 4. [`Self::assemble`] loads the snapshot, executes the later blocks and checks the result.
+/// 5. [`Self::install`] replaces the node's store with the new one.
+///
+/// The node fetches older blocks afterwards, while it is already active ([`Backfill`]).
 pub struct Arrival {
     dir: PathBuf,
     store: Store,
     tip: ChainTip,
     manifest: Option<SignedManifest>,
-    /// Of its chunks, those that are not here.
+    /// The manifest's chunks that have not been downloaded yet.
     missing: BTreeSet<Hash>,
     past: Past,
-    /// Executed height of the node's own store, on which this one builds.
+    /// The executed height that the staging store inherited from the node's own store.
     base: Height,
-    /// What the node knows to be committed: the new store has to reach as far.
+    /// The height that the node knows to be committed. The new store must reach it.
     committed: Height,
-    /// How long a transaction may be remembered after its block, by the membership that allows most, ms.
+    /// The longest time that a transaction can outlive its block under any membership of the chain, in milliseconds.
     memory_ms: u64,
 }
 
 impl Arrival {
-    /// Goes on in `dir`, or begins there, for the node whose store is `own`.
+    /// Starts or resumes a download in the staging directory `dir`. `own` is the node's current store.
     ///
     /// # Errors
-    /// Where a store or a file fails.
+    /// If a store or file operation fails.
     pub fn open(dir: &Path, own: &Store, settings: &StoreOptions) -> Result<Self, ArrivalError> {
         let place = dir.join(STORE);
         fs::create_dir_all(dir.join(CHUNKS)).map_err(failed(dir))?;
@@ -106,22 +106,22 @@ impl Arrival {
         Ok(arrival)
     }
 
-    /// The last header that is here.
+    /// The last header in the staging store.
     #[must_use]
     pub fn tip(&self) -> BlockId {
         self.tip.id()
     }
 
-    /// The manifest in use.
+    /// The manifest of the snapshot being downloaded, if one has been accepted.
     #[must_use]
     pub const fn manifest(&self) -> Option<&SignedManifest> {
         self.manifest.as_ref()
     }
 
-    /// What is to be fetched next.
+    /// Returns what the caller should fetch next.
     ///
     /// # Errors
-    /// Where the store fails.
+    /// If the store fails.
     pub fn wanted(&self) -> Result<Wanted, ArrivalError> {
         let Some(image) = self.manifest.as_ref().map(|signed| signed.manifest.height) else {
             return Ok(Wanted::Manifest);
@@ -129,7 +129,7 @@ impl Arrival {
         if let Some(hash) = self.missing.first() {
             return Ok(Wanted::Chunk(*hash));
         }
-        // The image can be judged once a certified header names what came of its height or of a later one.
+        // The snapshot can only be verified once a certified header commits to the result at its height or later.
         let tip = self.tip.id().height;
         if self.tip.header().executed.height < image || tip <= self.base || tip < self.committed {
             return Ok(Wanted::Headers(tip.next()));
@@ -148,10 +148,10 @@ impl Arrival {
         }
     }
 
-    /// Takes the headers that follow on the tip.
+    /// Verifies and stores a batch of headers that extends the tip.
     ///
     /// # Errors
-    /// [`Deceit::Headers`] where they do not, or are not final.
+    /// [`InvalidSyncData::Headers`] if they do not extend it, or are not certified.
     pub fn add_headers(&mut self, run: HeaderRun) -> Result<(), ArrivalError> {
         let judged = run.judge(&self.tip, &self.store).map_err(Deceit::from)?;
         let (tip, links) = (judged.tip.id(), &judged.links);
@@ -166,11 +166,11 @@ impl Arrival {
         Ok(())
     }
 
-    /// Begins with an image that `sender` offers. Chunks that are here already count.
+    /// Starts downloading the snapshot that `sender` offers. Chunks that are already on disk are reused.
     ///
     /// # Errors
-    /// [`Deceit::Manifest`] where it is not one of this network, signed by whoever sent it: under a key that belongs to
-    /// nobody one could lie again and again.
+    /// [`InvalidSyncData::Manifest`] if the manifest belongs to another network or is not signed by `sender`. With
+    /// throwaway keys, a peer could send false snapshots repeatedly without being blamed.
     pub fn add_manifest(&mut self, signed: SignedManifest, sender: &PublicKey) -> Result<(), ArrivalError> {
         let is_own = signed.signer == *sender && signed.is_signed();
         if signed.manifest.network != self.store.network() || !is_own {
@@ -183,10 +183,10 @@ impl Arrival {
         Ok(())
     }
 
-    /// Takes the bytes of a chunk.
+    /// Verifies and saves a chunk.
     ///
     /// # Errors
-    /// [`Deceit::Chunk`] where they do not have that hash.
+    /// [`InvalidSyncData::Chunk`] if `bytes` do not have this hash.
     pub fn add_chunk(&mut self, hash: Hash, bytes: &[u8]) -> Result<(), ArrivalError> {
         if Chunk::hash(bytes) != hash {
             return Err(Deceit::Chunk(hash).into());
@@ -196,10 +196,10 @@ impl Arrival {
         Ok(())
     }
 
-    /// Takes blocks, from the upper end of the range that was wanted down.
+    /// Verifies and stores blocks, given in descending order from the top of the requested range.
     ///
     /// # Errors
-    /// [`Deceit::Block`] or [`Deceit::Results`] where the chain has others.
+    /// [`InvalidSyncData::Block`] or [`InvalidSyncData::Results`] if they do not match the headers.
     pub fn add_blocks(&mut self, past: Vec<PastBlock>) -> Result<(), ArrivalError> {
         let Wanted::Blocks(first, last) = self.wanted()? else {
             return Ok(());
@@ -219,16 +219,18 @@ impl Arrival {
         Ok(self.store.put_bodies(&blocks)?)
     }
 
-    /// Forgets what waits for its judgement: what follows comes from somebody else.
+    /// Discards blocks whose results are not verified yet. Call this when switching peers, so that the new peer is not
+    /// blamed for them.
     pub fn forget_pending(&mut self) {
         self.past.forget();
     }
 
-    /// Takes the place of the node's own store, in `data`; both must be open nowhere else. `beside` are the files that
-    /// lie there and are not the store's.
+    /// Atomically replaces the node's store in `data` with the staging store. No other handle to either may be open.
+    /// `beside` names the files in `data` that are not part of the store; they are carried over.
     ///
     /// # Errors
-    /// [`ArrivalError::Conflict`]; or where a file fails: then the node has the old store or the new one.
+    /// [`StateSyncError::Conflict`] if the new chain lacks a locally committed block. If a file operation fails, `data`
+    /// holds either the old store or the new one.
     pub fn install(self, own: Store, data: &Path, beside: &[&str]) -> Result<(), ArrivalError> {
         let committed = committed(&own)?;
         if self.store.block_id(committed)? != own.block_id(committed)? {
@@ -242,25 +244,25 @@ impl Arrival {
         fs::remove_dir_all(&dir).map_err(failed(&dir))
     }
 
-    /// Bytes that are free for all of it.
+    /// Free bytes on the staging directory's file system.
     ///
     /// # Errors
-    /// Where the file system does not answer.
+    /// If the file system cannot be queried.
     pub fn free_space(&self) -> Result<u64, StoreError> {
         self.store.free_space()
     }
 
-    /// How many chunks the image has, and how many of them are missing.
+    /// The snapshot's total number of chunks, and the number still missing.
     #[must_use]
     pub fn chunks(&self) -> (usize, usize) {
         let all = self.manifest.as_ref().map_or(0, |signed| signed.manifest.chunks.len());
         (all, self.missing.len())
     }
 
-    /// Begins with another manifest, which is wanted next; chunks that both have in common stay.
+    /// Discards the manifest, so that another one is requested next. Downloaded chunks are kept for reuse.
     ///
     /// # Errors
-    /// Where its file cannot be removed.
+    /// If the manifest file cannot be removed.
     pub fn forget_manifest(&mut self) -> Result<(), ArrivalError> {
         let path = self.dir.join(MANIFEST);
         fs::remove_file(&path).map_err(failed(&path))?;
@@ -269,10 +271,10 @@ impl Arrival {
         Ok(())
     }
 
-    /// Removes all chunks that the manifest in use does not list: liars may have listed them, and they take room.
+    /// Deletes the chunks that the current manifest does not list, so that false manifests cannot fill the disk.
     ///
     /// # Errors
-    /// Where their folder fails.
+    /// If the chunk directory cannot be listed or a file cannot be removed.
     pub fn forget_other_chunks(&self) -> Result<(), ArrivalError> {
         let listed = self.manifest.iter().flat_map(|signed| &signed.manifest.chunks);
         let listed: BTreeSet<PathBuf> = listed.map(|hash| self.chunk_file(*hash)).collect();
@@ -286,7 +288,7 @@ impl Arrival {
         Ok(())
     }
 
-    /// Begins the store in the making anew, on the node's own one.
+    /// Deletes the staging store and recreates it from the node's own store.
     pub(super) fn begin_anew(self, own: &Store, settings: &StoreOptions) -> Result<Self, ArrivalError> {
         let Self { dir, store, past, .. } = self;
         drop((store, past));
@@ -309,7 +311,7 @@ impl Arrival {
         self.missing = missing.copied().collect();
     }
 
-    /// Whether all blocks are here whose transactions may still be remembered after `image`, and what came of that.
+    /// Whether all blocks needed to rebuild the replay-protection set at height `image` are stored, with their results.
     fn remembers_enough(&self, image: Height) -> Result<bool, StoreError> {
         match self.store.gap() {
             Some(gap) => Ok(gap.last.height < image && self.is_forgotten(gap.last.height, image)?),
@@ -317,20 +319,20 @@ impl Arrival {
         }
     }
 
-    /// Whether nothing of the block at `height` is in the replay memory after `image` any more.
+    /// Whether every transaction of the block at `height` has left the replay-protection set by height `image`.
     pub(super) fn is_forgotten(&self, height: Height, image: Height) -> Result<bool, StoreError> {
         let latest = header(&self.store, height)?.time.plus(self.memory_ms);
         Ok(latest <= replay_boundary(header(&self.store, image)?.time))
     }
 }
 
-/// What the node of a store knows to be committed, of what it has.
+/// The highest block in `own` that is known to be committed.
 pub(super) fn committed(own: &Store) -> Result<Height, StoreError> {
     Ok(own.commit_hint()?.min(own.tip().height))
 }
 
-/// Whether `store` was begun for the node of `own`, and is further. After a kill it may be the one instead that a new
-/// one has taken the place of: nobody has shown the end of that to be final.
+/// Whether `store` is a staging store of the same node as `own`, with a higher, certified tip. After a crash during
+/// installation, the staging directory may instead hold the replaced store, whose tip is not proven final.
 fn is_begun(store: &Store, own: &Store) -> bool {
     let tip = store.tip();
     let certificate = store.certificate(tip.height).ok().flatten();
@@ -338,8 +340,8 @@ fn is_begun(store: &Store, own: &Store) -> bool {
     same && tip.height > own.tip().height && certificate.is_some_and(|certificate| certificate.hash == tip.hash)
 }
 
-/// A store that begins as a copy of the node's own one, up to what that has executed. Where that has a gap itself, the
-/// copy begins at block 0: there is never more than one gap.
+/// Creates the staging store as a copy of `own`, truncated to its executed height. If `own` has a gap, the copy starts
+/// from block 0 instead, because a store can have only one gap.
 fn begin(place: &Path, own: &Store, settings: &StoreOptions) -> Result<Store, ArrivalError> {
     if place.exists() {
         fs::remove_dir_all(place).map_err(failed(place))?;
@@ -354,12 +356,12 @@ fn begin(place: &Path, own: &Store, settings: &StoreOptions) -> Result<Store, Ar
     let executed = Executor::open(&store)?.executed().height;
     let from = executed.next();
     store.write_log(&[LogChange::Truncate { from }], true)?;
-    // What is derived has no log: without this, a kill would take block 0's records back, and nobody makes them again.
+    // Derived data bypasses the WAL. Without a flush, a crash would lose block 0's records, which are never recreated.
     store.flush()?;
     Ok(store)
 }
 
-/// The chain of a store up to `height`.
+/// The chain tip of `store` as of `height`.
 pub(super) fn chain_tip(store: &Store, height: Height) -> Result<ChainTip, ArrivalError> {
     let header = header(store, height)?;
     let in_force = block(store, header.membership)?;
@@ -374,7 +376,7 @@ pub(super) fn block(store: &Store, height: Height) -> Result<Block, StoreError> 
     store.block(height)?.ok_or(StoreError::DamagedBlock { height, damage })
 }
 
-/// Writes a file so that it is there whole or not at all.
+/// Writes a file atomically, through a temporary file and a rename.
 fn write(path: &Path, bytes: &[u8]) -> Result<(), ArrivalError> {
     let draft = path.with_extension("new");
     let _leftover = fs::remove_file(&draft);

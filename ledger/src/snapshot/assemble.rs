@@ -1,8 +1,8 @@
-//! Keeps how what has arrived becomes a store that a node can go on with: the state of the chunks, the replay memory of
-//! the blocks, and then execution as always, up to the end of what is certified.
+//! Restoration of a store from a downloaded snapshot: loading the chunks, rebuilding the replay-protection set, and
+//! executing the blocks up to the certified tip.
 //!
-//! Invariant: at the first height from the image on whose result a certified header names, the own result is compared
-//! with it; before that nothing leaves this file as true. Done again after any end of the process, it ends the same.
+//! The snapshot is trusted only after the local execution commitment has matched a certified one, at the first height
+//! at or above the snapshot's that a header commits to. Restoration is idempotent, so it can be repeated after a crash.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -23,19 +23,20 @@ use crate::journal::{Entry, Journal};
 use crate::result::{Outcome, Reason};
 use crate::store::{Executor, Store, StoreError, StoreOptions, Workers};
 
-/// What came of putting everything together.
+/// The result of restoring a store from a snapshot.
 pub enum Assembled {
-    /// The store is complete, up to its last block.
+    /// The snapshot is valid, and the store has executed up to its tip.
     Whole(Arrival),
-    /// The signer of the manifest has lied, and another manifest is wanted.
+    /// The signed snapshot is invalid. The download continues with another manifest.
     Deceived(Arrival, Box<SignedManifest>, Deceit),
 }
 
 impl Arrival {
-    /// Makes the state of the image, executes what follows on it, and compares. `own` is the node's own store.
+    /// Loads the snapshot, executes the later blocks and checks the result against the certified headers. `own` is the
+    /// node's current store.
     ///
     /// # Errors
-    /// Where a store or a file fails.
+    /// If a store or file operation fails. An invalid snapshot is reported as [`RestoreOutcome::Deceived`].
     pub fn assemble(
         mut self,
         own: &Store,
@@ -55,7 +56,8 @@ impl Arrival {
         let named = first_named(self.store(), manifest.height)?;
         match self.load(manifest)? {
             Some((executed, lattice)) if named.height > executed.height || named == executed => {
-                // Only now: of a state that a header refutes no record stays behind.
+                // Record the executed height only after this check, so that a rejected state is never marked as
+                // executed.
                 self.store().begin_at(executed, &lattice)?;
             }
             _ => {
@@ -66,13 +68,13 @@ impl Arrival {
         let mut executor = Executor::open_with(self.store(), workers)?;
         let is_true = match self.execute_to(&mut executor, named.height) {
             Ok(()) => executor.executed() == named,
-            // Records that do not fit each other are as they came: what the disk spoils fails a checksum before.
+            // Inconsistent records must come from the snapshot: disk corruption would fail a checksum first.
             Err(StoreError::DamagedRecord { .. }) => false,
             Err(error) => return Err(error.into()),
         };
         if !is_true {
             drop(executor);
-            // What was derived from the false state goes with it.
+            // Discard everything that was derived from the invalid state.
             let mut arrival = self.begin_anew(own, settings)?;
             arrival.forget_manifest()?;
             return Ok(Assembled::Deceived(arrival, signed, deceit));
@@ -90,8 +92,8 @@ impl Arrival {
         Ok(())
     }
 
-    /// Loads the chunks and makes the replay memory; answers with the quadruple after the image's height and the sum
-    /// behind it, or `None` where the chunks are not what a state is made of.
+    /// Loads the chunks and rebuilds the replay-protection set. Returns the execution commitment at the snapshot's
+    /// height and the LtHash behind its state digest, or `None` if the chunks are malformed.
     fn load(&self, manifest: &Manifest) -> Result<Option<(Executed, LatticeHash)>, ArrivalError> {
         let store = self.store();
         store.clear_state()?;
@@ -103,7 +105,7 @@ impl Arrival {
             let Ok(records) = Chunk::decode(&bytes) else {
                 return Ok(None);
             };
-            // Keys in order, or one could stand there twice and count twice.
+            // Keys must ascend across chunks too, or a duplicate key would be counted twice in the digest.
             if records.first().map(|(key, _)| key) <= last.as_ref() {
                 return Ok(None);
             }
@@ -126,19 +128,22 @@ impl Arrival {
         Ok(Some((executed, lattice)))
     }
 
-    /// The bytes of a chunk. They were right when they came: where they are not now, this disk is wrong; nobody is to
-    /// blame for it.
+    /// Reads a downloaded chunk. It was verified on arrival, so a hash mismatch is the local disk's fault, not a
+    /// peer's.
     fn chunk(&self, hash: Hash) -> Result<Vec<u8>, ArrivalError> {
         let path = self.chunk_file(hash);
         let bytes = fs::read(&path).map_err(failed(&path))?;
         if Chunk::hash(&bytes) != hash {
             fs::remove_file(&path).map_err(failed(&path))?;
-            return Err(failed(&path)(io::Error::new(ErrorKind::InvalidData, "it is damaged")));
+            return Err(failed(&path)(io::Error::new(
+                ErrorKind::InvalidData,
+                "the downloaded chunk is damaged",
+            )));
         }
         Ok(bytes)
     }
 
-    /// Makes the state journal of its entries: everything else of it follows from them. Gives what stands for it.
+    /// Rebuilds the state journal from its entries. Returns the state root, or `None` if the entries are invalid.
     fn load_journal(&self, chunks: &[Hash], height: Height) -> Result<Option<Hash>, ArrivalError> {
         let mut journal = Journal::restore(Vec::new(), Frontier::new());
         for hash in chunks {
@@ -159,13 +164,13 @@ impl Arrival {
         let kept = genesis.membership().is_some_and(|first| first.parameters.state_proofs);
         Ok(match (kept, height) {
             (false, _) => (journal.size() == 0).then_some(Hash::ZERO),
-            // No header names this one, but it is the same in every network.
+            // No header commits to the initial journal's root, but that root is the same in every network.
             (true, Height::ZERO) => (journal.root() == Journal::default().root()).then_some(Hash::ZERO),
             (true, _) => Some(journal.root()),
         })
     }
 
-    /// Makes the replay memory as it is after `image`, of the blocks before it.
+    /// Rebuilds the replay-protection set as of height `image` from the blocks up to that height.
     fn remember(&self, image: Height) -> Result<(), ArrivalError> {
         let store = self.store();
         let boundary = replay_boundary(header(store, image)?.time);
@@ -189,7 +194,7 @@ impl Arrival {
     }
 }
 
-/// The first quadruple of `height` or a later one that a header names.
+/// The first execution commitment in a header whose executed height is at least `height`.
 fn first_named(store: &Store, height: Height) -> Result<Executed, StoreError> {
     let mut at = height.next();
     loop {

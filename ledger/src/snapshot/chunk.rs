@@ -1,8 +1,8 @@
-//! Keeps the chunks of a state image: where one ends, and the bytes that it travels in.
+//! Snapshot chunks: their boundaries and their wire encoding.
 //!
-//! Invariants: where a chunk ends follows from the records in it, not from where the image begins, so images of nearby
-//! heights, by whichever nodes, have most chunks in common; a chunk is known by its hash. What it holds is believed
-//! only when the state as a whole has the digest that a certified header names.
+//! Boundaries are content-defined, so snapshots of nearby heights share most chunks, even if different nodes made them.
+//! A chunk is identified by its hash. Its contents are trusted only once the whole state matches the digest in a
+//! certified header.
 
 use quipu_crypto::hash::{Context, Hash};
 use serde::{Deserialize, Serialize};
@@ -13,12 +13,12 @@ use crate::limits::{CHUNK_BYTES, FULL_CHUNK_BYTES, MAX_CHUNK_BYTES};
 use crate::state::{StateKey, StoredValue};
 use crate::store::record::{decode_index, decode_state_value};
 
-/// A record takes eight bytes at least.
+/// A record takes at least eight bytes.
 const MAX_RECORDS: usize = MAX_CHUNK_BYTES / 8;
-/// The most that the lengths of a key and a value take before them: where records are small, they count.
+/// The maximum size of a record's two length prefixes, in bytes. It matters when records are small.
 const LENGTHS: usize = 5;
 
-/// Records of `state`, or of `journal`, as they are stored, in order of keys.
+/// Consecutive records of the `state` or `journal` column family, in stored form and key order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chunk {
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_RECORDS>")]
@@ -28,7 +28,7 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    /// Takes the next record; answers whether the chunk ends with it.
+    /// Appends a record. Returns whether the chunk ends with it.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> bool {
         let record = key.len().saturating_add(value.len());
         self.records.push((key.to_vec().into(), value.to_vec().into()));
@@ -36,34 +36,34 @@ impl Chunk {
         self.bytes >= FULL_CHUNK_BYTES || ends_with(key, record)
     }
 
-    /// Whether nothing is in it.
+    /// Whether the chunk has no records.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 
-    /// How many records it has.
+    /// The number of records.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// As it travels.
+    /// The wire encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         codec::encode_sized(self, self.bytes.saturating_add(LENGTHS))
     }
 
-    /// The hash of a chunk as it travels.
+    /// The hash of an encoded chunk.
     #[must_use]
     pub fn hash(bytes: &[u8]) -> Hash {
         Hash::of(Context::SnapshotChunk, &[bytes])
     }
 
-    /// Reads the entries of a chunk of the state journal, in order, each with its index.
+    /// Decodes a chunk of the state journal into its entries, each with its index.
     ///
     /// # Errors
-    /// Where the bytes are no list of entries.
+    /// If the bytes are not a list of journal entries.
     pub fn decode_entries(bytes: &[u8]) -> Result<Vec<(u64, Entry)>, DecodeError> {
         let chunk: Self = codec::decode(bytes, MAX_CHUNK_BYTES)?;
         let entries = chunk.records.into_iter();
@@ -72,10 +72,10 @@ impl Chunk {
             .collect()
     }
 
-    /// Reads the records of a chunk of the state, in order.
+    /// Decodes a chunk of the state into its records.
     ///
     /// # Errors
-    /// Where the bytes are no list of records, or the keys are not in order.
+    /// If the bytes are not a list of state records in ascending key order.
     pub fn decode(bytes: &[u8]) -> Result<Vec<(StateKey, StoredValue)>, DecodeError> {
         let chunk: Self = codec::decode(bytes, MAX_CHUNK_BYTES)?;
         let mut last: Option<StateKey> = None;
@@ -90,8 +90,8 @@ impl Chunk {
     }
 }
 
-/// Whether a chunk ends behind a record: a draw by its key, so likely that chunks have about [`CHUNK_BYTES`] whatever
-/// the length of the values.
+/// Whether a chunk ends after this record of `record` bytes. The key's hash decides, with a probability proportional to
+/// the record's size, so chunks average about [`CHUNK_BYTES`] whatever the size of the values.
 fn ends_with(key: &[u8], record: usize) -> bool {
     let hash = Hash::of(Context::SnapshotCut, &[key]);
     let draw = hash

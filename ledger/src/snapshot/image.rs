@@ -1,9 +1,8 @@
-//! Keeps the sender's side of a state image: the state of one moment, cut into chunks that are read again when asked
-//! for.
+//! The sender's side of a state snapshot.
 //!
-//! Invariants: nothing is copied: the database keeps what was true when the image was taken, for as long as it is held;
-//! a chunk that is read again has the same bytes. Blocks that belong to the image are not pruned meanwhile. Leaves who
-//! may ask, and for how long it is held, to the node.
+//! No data is copied. A RocksDB snapshot pins the state, and each chunk is read again on request, always with the same
+//! bytes. The blocks that a receiver needs with the snapshot are protected from pruning while it exists. The node
+//! decides who may request it and how long to keep it.
 
 use std::collections::BTreeMap;
 
@@ -15,24 +14,26 @@ use crate::limits::MAX_CHUNKS;
 use crate::store::record::Family;
 use crate::store::{Offered, ReadView, Store, StoreError};
 
-/// The state of one moment.
+/// The state at one height, divided into chunks for peers to download.
 pub struct Image<'s> {
     view: ReadView<'s>,
     manifest: Manifest,
-    /// The record that each chunk begins with.
+    /// The column family and first key of each chunk.
     begins: BTreeMap<Hash, (Family, Box<[u8]>)>,
     _offered: Offered<'s>,
 }
 
 impl<'s> Image<'s> {
-    /// Takes the state as it is now, and reads all of it once. `None` where it is too large to be sent.
+    /// Takes a snapshot of the current state, reading all of it once to hash the chunks. Returns `None` if it would
+    /// have more than [`MAX_CHUNKS`] chunks.
     ///
     /// # Errors
-    /// Where a record cannot be read.
+    /// If a record cannot be read.
     pub fn take(store: &'s Store) -> Result<Option<Self>, StoreError> {
         let view = store.view()?;
         let offered = store.offer(view.height());
-        // Its result is named by a header sooner or later: nobody names that of empty blocks for their own sake.
+        // Use the last block with transactions: a header will eventually commit to its result, but no block is made
+        // just to commit to the result of an empty one.
         let height = store.last_change(view.height())?;
         let mut manifest = Manifest {
             network: store.network(),
@@ -68,16 +69,16 @@ impl<'s> Image<'s> {
         }))
     }
 
-    /// What it is made of.
+    /// The manifest, which lists the snapshot's chunks.
     #[must_use]
     pub const fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// The chunk with this hash, as it travels; `None` where the image has none such.
+    /// Reads and encodes the chunk with this hash. Returns `None` if the snapshot has no such chunk.
     ///
     /// # Errors
-    /// Where a record cannot be read.
+    /// If a record cannot be read.
     pub fn chunk(&self, hash: Hash) -> Result<Option<Vec<u8>>, StoreError> {
         let Some((family, first)) = self.begins.get(&hash) else {
             return Ok(None);
@@ -86,15 +87,15 @@ impl<'s> Image<'s> {
     }
 }
 
-/// A chunk as it was read.
+/// A chunk and its position in the column family.
 struct Read {
     chunk: Chunk,
     first: Box<[u8]>,
-    /// Where the next one begins, or a key that nothing follows.
+    /// The smallest key above the chunk's last one, where the next chunk's scan starts.
     after: Box<[u8]>,
 }
 
-/// The chunk that begins with the first record from `from` on.
+/// Reads the chunk that starts with the first record at or after `from`.
 fn read(view: &ReadView<'_>, family: Family, from: &[u8]) -> Result<Option<Read>, StoreError> {
     let mut chunk = Chunk::default();
     let mut first = None;

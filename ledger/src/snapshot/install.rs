@@ -1,7 +1,7 @@
-//! Keeps the step in which a store takes the place of another: two folders change names at once.
+//! Atomic replacement of a store, by exchanging two directories with `renameat2`.
 //!
-//! Invariant: whenever the process ends, the folder of the node's data has the old store or the new one, whole and
-//! synced. What is left of the other is removed by whoever comes next.
+//! After a crash at any point, the data directory holds either the old store or the new one, complete and synced. The
+//! next state sync removes any remains of the other.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,8 +11,8 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{ArrivalError, failed};
 
-/// Puts the store in `made` where `data` is, and what was there where `made` is. `beside` are files in `data` that
-/// belong to the place, not to the store.
+/// Exchanges the directories `made` and `data`. The files named in `beside` must stay in `data`, so they are first
+/// copied into `made`.
 pub(super) fn exchange(made: &Path, data: &Path, beside: &[&str]) -> Result<(), ArrivalError> {
     for name in beside {
         let (from, to) = (data.join(name), made.join(name));

@@ -1,7 +1,7 @@
-//! Keeps the manifest of a state image: its height and the hash of each chunk, signed by the node that offers it.
+//! The snapshot manifest: the height and chunk hashes, signed by the node that offers the snapshot.
 //!
-//! Invariant: a signature makes nobody believe the state; it names whom to blame where the whole is not the state that
-//! a certified header names.
+//! The signature does not make the state trustworthy. It identifies the node to blame if the snapshot turns out not to
+//! match the certified state.
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, NetworkId};
@@ -16,50 +16,50 @@ use crate::limits::{MAX_CHUNKS, MAX_IMAGE_MANIFEST_BYTES};
 use crate::membership::Membership;
 use crate::receipt::Signer;
 
-/// What a state image is made of.
+/// The description of a state snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// The network.
+    /// The network that the snapshot belongs to.
     pub network: NetworkId,
-    /// The lowest height with this state: that of the last block with transactions.
+    /// The height of the last block with transactions. Later empty blocks have the same state.
     pub height: Height,
-    /// Its hash: another history may have another block there.
+    /// The hash of the block at `height`, which distinguishes this chain from a fork.
     pub block: Hash,
-    /// How many records the state has.
+    /// The number of records in the state.
     pub records: u64,
-    /// Their chunks, in order of keys; then those of the state journal, in order of its entries.
+    /// The hashes of the state's chunks in key order, followed by those of the state journal in index order.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_CHUNKS>")]
     pub chunks: Vec<Hash>,
-    /// How many of the chunks are the journal's.
+    /// How many of `chunks` belong to the state journal.
     pub journal: u64,
 }
 
-/// A manifest and whose word it is.
+/// A manifest signed by the node that offers the snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedManifest {
     /// The manifest.
     pub manifest: Manifest,
-    /// The key of the node that offers the image.
+    /// The public key of the node that offers the snapshot.
     pub signer: PublicKey,
-    /// Its signature.
+    /// That node's signature over [`SnapshotManifest::hash`].
     pub signature: Signature,
 }
 
 impl Manifest {
-    /// The chunks of the state, and those of the journal.
+    /// Splits the chunk hashes into those of the state and those of the journal.
     #[must_use]
     pub fn parts(&self) -> (&[Hash], &[Hash]) {
         let journal = usize::try_from(self.journal).unwrap_or(usize::MAX);
         self.chunks.split_at(self.chunks.len().saturating_sub(journal))
     }
 
-    /// What is signed.
+    /// The hash that a node signs.
     #[must_use]
     pub fn hash(&self) -> Hash {
         Hash::of(Context::SnapshotManifest, &[&codec::encode(self)])
     }
 
-    /// Signs it with a node's key.
+    /// Signs the manifest with a node's key.
     #[must_use]
     pub fn sign(self, key: &SecretKey) -> SignedManifest {
         let signature = key.sign(&self.hash());
@@ -72,21 +72,22 @@ impl Manifest {
 }
 
 impl SignedManifest {
-    /// The canonical bytes.
+    /// The canonical encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Reads one from its canonical bytes.
+    /// Decodes the canonical encoding. Does not check the signature.
     ///
     /// # Errors
-    /// Where they are none.
+    /// If the bytes are malformed or too long.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(bytes, MAX_IMAGE_MANIFEST_BYTES)
     }
 
-    /// Who is guilty of it, where the image is false: the node that has its key in `membership`.
+    /// Identifies the node to blame if the snapshot is false. Returns `None` if no node in `membership` has the
+    /// signer's key, or the signature is invalid. Does not check the snapshot itself.
     #[must_use]
     pub fn accuse(&self, membership: &Membership) -> Option<Guilty> {
         let mut nodes = membership.nodes.iter().chain(&membership.outgoing);
@@ -100,7 +101,7 @@ impl SignedManifest {
         })
     }
 
-    /// Whether it is the word of its signer.
+    /// Whether the signature is valid for `signer`.
     #[must_use]
     pub fn is_signed(&self) -> bool {
         signature::verify(&self.signer, &self.manifest.hash(), &self.signature)

@@ -1,7 +1,7 @@
-//! Keeps how a node learns that others are ahead of it, without believing any of them: by headers that follow on what
-//! it has committed itself, and end under a certificate.
+//! Verification of a peer's claim to be ahead of this node.
 //!
-//! Invariant: nothing is written. Leaves what to do about it to the node.
+//! The proof is a sequence of headers that extends the locally committed chain and ends with a certificate. Nothing is
+//! written to the store.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::membership::Membership;
 use crate::rules::{Ancestors, ChainTip};
 use crate::store::Store;
 
-/// The certified chain as far as it was shown.
+/// The highest block that peers have proven final, with the verified headers that lead to it.
 pub struct Outlook {
     store: Store,
     tip: ChainTip,
@@ -24,10 +24,10 @@ pub struct Outlook {
 }
 
 impl Outlook {
-    /// Begins at the last block that is committed in `store`.
+    /// Starts at the last block that is committed in `store`.
     ///
     /// # Errors
-    /// Where the store fails.
+    /// If the store fails.
     pub fn new(store: &Store) -> Result<Self, ArrivalError> {
         let from = committed(store)?.max(store.view()?.height());
         Ok(Self {
@@ -37,16 +37,16 @@ impl Outlook {
         })
     }
 
-    /// How far it was shown.
+    /// The height up to which the chain is known to be final.
     #[must_use]
     pub fn height(&self) -> Height {
         self.tip.id().height
     }
 
-    /// Takes the headers that follow.
+    /// Verifies a batch of headers and advances to its end.
     ///
     /// # Errors
-    /// [`Deceit::Headers`] where they do not, or are not final.
+    /// [`InvalidSyncData::Headers`] if they do not extend the current tip, or are not certified.
     pub fn add(&mut self, run: HeaderRun) -> Result<(), ArrivalError> {
         let judged = run.judge(&self.tip, self).map_err(Deceit::from)?;
         self.tip = judged.tip;

@@ -1,9 +1,10 @@
-//! Keeps how a gap is closed: blocks and their results come from peers, from the upper end down, and are judged by what
-//! the certified headers say of both.
+//! Backfill: closing a store's gap with blocks and results from peers, newest first.
 //!
-//! Invariants: a body is the one that its header names; results are taken in pieces between two heights whose results
-//! chain a header names, and only where they lead from the one to the other; so nobody who sends them is believed.
-//! What a height did to the state no result tells: where no header names its digest and root, they stay zero.
+//! Peers are not trusted. Each body must match its certified header. Results are verified in ranges between two heights
+//! whose execution commitments are known: they must extend the results chain from the one to the other.
+//!
+//! Results do not reveal the state digest and state root, so these stay zero at heights for which no header implies
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -20,22 +21,24 @@ use crate::store::record::ResultsRecord;
 use crate::store::{Gap, PastRecord, Store, StoreError};
 use crate::transaction::SignedTransaction;
 
-/// A block with its results, as they travel.
+/// A block with its transaction outcomes, as sent during backfill.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastBlock {
-    /// `Block::encode`.
+    /// The block, as encoded by [`Block::encode`].
     #[serde(with = "serde_bytes")]
     pub block: Vec<u8>,
-    /// One for each transaction, in order.
+    /// The outcome of each transaction, in block order.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_BLOCK_TRANSACTIONS>")]
     pub outcomes: Vec<Outcome>,
 }
 
 impl Store {
-    /// Executed blocks from `last` down to `first`, with their results: as many as fit into `max_bytes`, but one.
+    /// Reads executed blocks with their outcomes, from `last` down to `first`. Stops once `max_bytes` is reached, so
+    /// the final block may exceed that limit.
     ///
     /// # Errors
-    /// [`StoreError::NotHere`] where `last` is not kept here, or what is damaged.
+    /// [`StoreError::NotHere`] if block `last` was pruned or not fetched yet. Other errors if a block or record is
+    /// corrupt.
     pub fn past(&self, first: Height, last: Height, max_bytes: usize) -> Result<Vec<PastBlock>, StoreError> {
         let view = self.view()?;
         let mut past = Vec::new();
@@ -63,22 +66,22 @@ impl Store {
     }
 }
 
-/// Closes the gap of a store.
+/// Verifies old blocks from peers and writes them into a store's gap.
 pub struct Past {
     store: Store,
-    /// Blocks that came and cannot be judged before those below them are here, from the top down.
+    /// Received blocks, in descending order, whose results cannot be verified until the blocks below them arrive.
     pending: Vec<(Block, Vec<Outcome>)>,
 }
 
 impl Past {
-    /// For this store.
+    /// Creates a backfill for `store`.
     #[must_use]
     pub const fn new(store: Store) -> Self {
         let pending = Vec::new();
         Self { store, pending }
     }
 
-    /// The heights that are wanted next, the last of them first; none where there is no gap.
+    /// The inclusive range of heights to request next, or `None` if there is no gap. Blocks must arrive highest first.
     #[must_use]
     pub fn wanted(&self) -> Option<(Height, Height)> {
         let gap = self.store.gap()?;
@@ -87,15 +90,17 @@ impl Past {
         Some((gap.first, last))
     }
 
-    /// Forgets what waits for its judgement: what follows comes from somebody else.
+    /// Discards blocks whose results are not verified yet. Call this when switching peers, so that the new peer is not
+    /// blamed for them.
     pub fn forget(&mut self) {
         self.pending.clear();
     }
 
-    /// Takes blocks, from the one that is wanted down.
+    /// Verifies and stores blocks, given in descending order from the top of the requested range.
     ///
     /// # Errors
-    /// [`ArrivalError::Deceit`] where the chain has others, or others came of them; then all that waited is forgotten.
+    /// [`StateSyncError::Deceit`] if a block or its results do not match the headers. Any error discards all pending
+    /// blocks.
     pub fn add(&mut self, past: Vec<PastBlock>) -> Result<(), ArrivalError> {
         self.take(past).inspect_err(|_| self.forget())
     }
@@ -119,8 +124,8 @@ impl Past {
         Ok(())
     }
 
-    /// The next lower height whose quadruple is known: the header of the gap's last block names one, or what lies below
-    /// the gap is known by itself.
+    /// The next known execution commitment below the top of the gap: the one in the header of the gap's last block or,
+    /// if that lies below the gap, the stored one just under the gap.
     fn below(&self, gap: &Gap) -> Result<Executed, StoreError> {
         let named = header(&self.store, gap.last.height)?.executed;
         let Some(under) = gap.first.previous().filter(|under| *under >= named.height) else {
@@ -129,7 +134,7 @@ impl Past {
         Ok(self.store.executed_at(under)?.unwrap_or(named))
     }
 
-    /// Judges the results between two known quadruples, and stores the blocks.
+    /// Verifies the pending results between the commitments `below` and `gap.last`, and stores the blocks.
     fn settle(&mut self, gap: Gap, below: Executed) -> Result<(), ArrivalError> {
         let mut blocks = std::mem::take(&mut self.pending);
         blocks.reverse();
@@ -162,7 +167,7 @@ impl Past {
     }
 }
 
-/// The block that the chain has at `height`, where `bytes` are it.
+/// Decodes a block and checks that it matches the stored header at `height`.
 pub(super) fn expect_block(store: &Store, height: Height, bytes: &[u8]) -> Result<Block, ArrivalError> {
     let block = Block::decode(bytes).map_err(|_| Deceit::Block { height })?;
     if store.block_id(height)? != Some(block.id()) {
@@ -176,8 +181,8 @@ pub(super) fn header(store: &Store, height: Height) -> Result<Header, StoreError
     store.header(height)?.ok_or(StoreError::DamagedBlock { height, damage })
 }
 
-/// Digest and root of the state after the heights above `below` up to `last`, as far as headers name them, or the next
-/// one known is that of a block without transactions.
+/// The state digest and state root at heights in `below.height + 1..=last.height`, as far as they are known: from a
+/// header's commitment, or from the next height if that block has no transactions.
 fn states(store: &Store, below: Executed, last: Executed) -> Result<BTreeMap<Height, (Hash, Hash)>, StoreError> {
     let mut states = BTreeMap::from([(last.height, (last.state_digest, last.state_root))]);
     let mut height = below.height.next();

@@ -1,7 +1,7 @@
-//! Keeps runs of headers: how the chain travels ahead of its bodies, and how it is judged.
+//! Header batches, which carry the chain without its bodies, and their verification.
 //!
-//! Invariants: a run ends with a block that a certificate shows to be final, so nothing of it is kept unproven; who
-//! may sign is read from the membership blocks in it, which travel whole. Leaves whom to ask to the node.
+//! A batch ends with a certified block, so every header that is accepted is proven final. Membership blocks include
+//! their bodies, from which the receiver learns who may sign.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,84 +21,86 @@ use crate::rules::{Ancestors, ChainTip, Fault, ProposerClaims};
 use crate::store::record::{Family, decode_height_key, height_key};
 use crate::store::{Store, StoreError};
 
-/// Headers that follow on each other, and what shows the last of them to be final.
+/// Consecutive headers, with a certificate that proves the last one final.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderRun {
-    /// In order of height.
+    /// The headers, in ascending order of height.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_HEADER_RUN>")]
     pub links: Vec<HeaderLink>,
-    /// Of the last one.
+    /// The commit certificate of the last header.
     pub certificate: Certificate,
 }
 
-/// A header as it travels ahead of its body.
+/// A signed header, sent ahead of its body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderLink {
-    /// Its encoding.
+    /// The encoded header.
     #[serde(with = "serde_bytes")]
     pub header: Vec<u8>,
-    /// The proposer's.
+    /// The proposer's signature.
     pub signature: Option<Signature>,
-    /// Of a membership block, and of no other.
+    /// The encoded body of a membership block. `None` for all other blocks.
     pub body: Option<serde_bytes::ByteBuf>,
 }
 
-/// What is wrong with a run.
+/// Why a header batch is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RunFault {
-    /// It is empty.
-    #[error("it has no header")]
+    /// The batch is empty.
+    #[error("the batch has no headers")]
     Empty,
-    /// A header, or a membership block, is not well-formed.
+    /// A header or a membership block is malformed.
     #[error("header {height}: {error}")]
     Form {
-        /// Where.
+        /// The height of the malformed header or block.
         height: Height,
-        /// What is wrong.
+        /// The decoding or structural error.
         error: BlockError,
     },
     /// A header breaks a rule of the chain.
     #[error("header {height}: {fault}")]
     Rule {
-        /// Where.
+        /// The height of the invalid header.
         height: Height,
-        /// Which.
+        /// The rule that it breaks.
         fault: Box<Fault>,
     },
-    /// The last one is not shown to be final.
+    /// The certificate does not prove the last header final.
     #[error("the certificate of header {height}: {fault}")]
     Certificate {
-        /// Where.
+        /// The height of the last header.
         height: Height,
-        /// Why.
+        /// Why the certificate is invalid.
         fault: CertificateFault,
     },
 }
 
-/// A run that was found good.
+/// A header batch that has passed verification.
 pub(crate) struct Judged {
-    /// The chain with it.
+    /// The chain tip after the last header.
     pub(crate) tip: ChainTip,
-    /// What was judged, in order of height.
+    /// The verified headers, in ascending order of height.
     pub(crate) links: Vec<(Height, Hash, HeaderLink)>,
-    /// Of the last one.
+    /// The commit certificate of the last header.
     pub(crate) certificate: Certificate,
-    /// The same again, for what follows.
+    /// The same headers in decoded form, for verifying later batches.
     pub(super) known: Known,
 }
 
 impl Store {
-    /// Headers from `first` on, up to one that is shown to be final; `None` where none of the next ones is.
+    /// Reads a batch of headers from `first` up to a certified block. Returns `None` if no block within
+    /// [`MAX_HEADER_RUN`] headers has a certificate.
     ///
     /// # Errors
-    /// Where a record is damaged.
+    /// If a record is corrupt.
     pub fn header_run(&self, first: Height) -> Result<Option<HeaderRun>, StoreError> {
         let (mut most, mut longer) = (MAX_HEADER_RUN, None);
         while let Some(run) = self.short_run(first, most)? {
             if most == 1 || run.length() <= RUN_BYTES.saturating_mul(3) / 2 {
                 return Ok(Some(run));
             }
-            // Membership blocks may be long: then fewer at a time, where there is a certificate for that.
+            // Membership blocks can be large. Try a shorter batch, and fall back to this one if that has no
+            // certificate.
             longer = Some(run);
             most /= 2;
         }
@@ -108,7 +110,7 @@ impl Store {
     fn short_run(&self, first: Height, most: usize) -> Result<Option<HeaderRun>, StoreError> {
         let most = u64::try_from(most).unwrap_or(u64::MAX);
         let mut last = None;
-        // Half a run is enough where there is a certificate within; else the next one ends it.
+        // End at the last certificate in the first half of the range or, failing that, at the first one after it.
         for record in self.view()?.records_from(Family::Certificates, &height_key(first))? {
             let height = decode_height_key(&record?.0).map_or(Height(u64::MAX), |height| height);
             let length = height.since(first).saturating_add(1);
@@ -148,7 +150,7 @@ impl Store {
 }
 
 impl HeaderRun {
-    /// About how many bytes it takes.
+    /// The approximate encoded size, in bytes.
     #[must_use]
     pub fn length(&self) -> usize {
         let bytes = self.links.iter().map(|link| {
@@ -158,7 +160,7 @@ impl HeaderRun {
         bytes.fold(0, usize::saturating_add)
     }
 
-    /// Judges the run as what follows on `tip`; `stored` has the chain up to there.
+    /// Verifies that the batch extends `tip` and is certified. `stored` provides the chain up to `tip`.
     pub(crate) fn judge(self, tip: &ChainTip, stored: &dyn Ancestors) -> Result<Judged, RunFault> {
         let mut tip = tip.clone();
         let mut ahead = Ahead::new(stored);
@@ -206,14 +208,14 @@ impl HeaderRun {
     }
 }
 
-/// Headers that were judged, and the memberships among them.
+/// Verified headers and the memberships among them, by height.
 #[derive(Default)]
 pub(super) struct Known {
     pub(super) headers: BTreeMap<Height, (Hash, Header)>,
     pub(super) memberships: BTreeMap<Height, Arc<Membership>>,
 }
 
-/// The stored chain with the headers that were judged since.
+/// The stored chain, extended by the headers verified so far.
 struct Ahead<'a> {
     stored: &'a dyn Ancestors,
     known: Known,

@@ -1,8 +1,7 @@
-//! Keeps the writes by which a store is filled from elsewhere: headers ahead of their bodies, what happened at heights
-//! that the node passed over, and a state that it did not compute.
+//! The writes of state sync and backfill: headers without bodies, old blocks with their results, and snapshot state.
 //!
-//! Invariants: all of it was judged in `crate::snapshot` before it comes here; a batch leaves the store whole, so that
-//! filling it can go on after any end of the process. Leaves what to write, and when the store may be used, to there.
+//! The caller must have verified all of this data, and decides when the store is ready for use. Each write is an atomic
+//! batch, so an interrupted sync can resume.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +29,7 @@ use crate::snapshot::HeaderLink;
 use crate::state::{StateKey, StoredValue};
 use crate::transaction::SignedTransaction;
 
-/// A block that was executed elsewhere, and what came of it.
+/// A backfilled block with its verified results.
 pub(crate) struct PastRecord {
     pub(crate) block: Block,
     pub(crate) results: ResultsRecord,
@@ -65,12 +64,12 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the body at `height` is here.
+    /// Whether the body at `height` is stored.
     pub(crate) fn has_body(&self, height: Height) -> Result<bool, StoreError> {
         self.0.database.contains(Family::Bodies, &height_key(height))
     }
 
-    /// Puts bodies below their headers.
+    /// Stores the bodies of blocks whose headers are already in the log.
     pub(crate) fn put_bodies(&self, blocks: &[Block]) -> Result<(), StoreError> {
         let family = self.0.database.family(Family::Bodies)?;
         let mut batch = WriteBatch::default();
@@ -80,7 +79,7 @@ impl Store {
         self.write_arrived(batch, Durability::Logged)
     }
 
-    /// Says which heights are missing.
+    /// Records the range of heights for which only headers are stored.
     pub(crate) fn set_gap(&self, gap: Option<Gap>) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         self.put_gap(&mut batch, gap)?;
@@ -89,7 +88,8 @@ impl Store {
         Ok(())
     }
 
-    /// Writes what happened at the upper end of the gap, in order of height, and what is left of the gap.
+    /// Stores the blocks at the top of the gap, given in ascending order, with their results, key history and index
+    /// entries. `rest` is the gap that remains.
     pub(crate) fn put_past(&self, past: &[PastRecord], rest: Option<Gap>) -> Result<(), StoreError> {
         let database = &self.0.database;
         let mut batch = WriteBatch::default();
@@ -122,7 +122,7 @@ impl Store {
         Ok(())
     }
 
-    /// The index keeps the first position of an id, in whichever order positions come.
+    /// Adds `ids` to the transaction index, keeping the earliest position of each id regardless of arrival order.
     fn put_first(&self, batch: &mut WriteBatch, ids: BTreeMap<TransactionId, Version>) -> Result<(), StoreError> {
         let database = &self.0.database;
         let family = database.family(Family::Transactions)?;
@@ -139,7 +139,7 @@ impl Store {
         Ok(())
     }
 
-    /// Takes away the state with its journal, and the replay memory: others take their place.
+    /// Deletes the state, the state journal and the replay-protection set, before a snapshot is loaded.
     pub(crate) fn clear_state(&self) -> Result<(), StoreError> {
         self.position().remembers_after = None;
         let mut batch = WriteBatch::default();
@@ -155,7 +155,7 @@ impl Store {
         self.write_arrived(batch, Durability::Derived)
     }
 
-    /// Puts records of the state.
+    /// Writes state records from a snapshot.
     pub(crate) fn put_state(&self, records: &[(StateKey, StoredValue)]) -> Result<(), StoreError> {
         let family = self.0.database.family(Family::State)?;
         let mut batch = WriteBatch::default();
@@ -165,14 +165,14 @@ impl Store {
         self.write_arrived(batch, Durability::Derived)
     }
 
-    /// Appends entries to a state journal that is made anew.
+    /// Appends entries to a state journal that is being rebuilt from a snapshot.
     pub(crate) fn put_entries(&self, journal: &mut Journal, entries: &[Entry]) -> Result<(), StoreError> {
         let mut derived = Derived::new(self, Unread::Stored, true);
         journal::put(&mut derived, journal, entries)?;
         self.write_arrived(derived.take_batch(), Durability::Derived)
     }
 
-    /// Puts entries of the replay memory.
+    /// Adds entries to the replay-protection set.
     pub(crate) fn put_recent(&self, entries: &[Remembered]) -> Result<(), StoreError> {
         let family = self.0.database.family(Family::Recent)?;
         let mut batch = WriteBatch::default();
@@ -182,7 +182,7 @@ impl Store {
         self.write_arrived(batch, Durability::Derived)
     }
 
-    /// The state is that after `executed`: from here on blocks are executed as always.
+    /// Marks the loaded state as that of `executed`, so that normal execution can resume from there.
     pub(crate) fn begin_at(&self, executed: Executed, lattice: &LatticeHash) -> Result<(), StoreError> {
         let database = &self.0.database;
         let frontier = self.frontier_to(executed.height)?;
@@ -199,7 +199,8 @@ impl Store {
         self.write_derived(batch, executed.height)
     }
 
-    /// Takes over what the node has promised, and has seen others promise, from the store that this one replaces.
+    /// Copies the Raft state (vote, start counter, recovery target, last signed block and peer watermarks) from the
+    /// store that this one replaces, and marks the tip as committed.
     pub(crate) fn take_promises(&self, of: &Self) -> Result<(), StoreError> {
         let database = &self.0.database;
         let family = database.family(Family::Meta)?;
@@ -230,7 +231,7 @@ impl Store {
     }
 }
 
-/// The keys that an applied transaction writes, each with the last operation on it.
+/// The keys that an applied transaction writes, each with its last put or delete.
 fn written(transaction: &SignedTransaction) -> BTreeMap<StateKey, HistoryRecord> {
     let mut written = BTreeMap::new();
     for (operation, index) in transaction.body().operations.iter().zip(0_u32..) {

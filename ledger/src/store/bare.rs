@@ -1,7 +1,7 @@
-//! Keeps how a log grows in a store that only executes: an auditor has the bodies elsewhere.
+//! Appends without bodies, for the verifier's replay store. The verifier reads bodies from its source instead.
 //!
-//! Invariants: headers and memberships are there, which is all that executing goes back to; they are written without
-//! the WAL, as what follows from them is, so after a crash everything ends at one height. No node has such a store.
+//! Execution only reads back headers and membership blocks, so only those are stored. Like derived data, they bypass
+//! the WAL, so after a crash everything ends at the same height. Nodes never use this.
 
 use rocksdb::WriteBatch;
 
@@ -11,7 +11,7 @@ use super::{Store, StoreError};
 use crate::block::Block;
 
 impl Store {
-    /// Appends blocks, and keeps the bodies only of those with a membership.
+    /// Appends the blocks' headers, and the bodies of membership blocks only.
     ///
     /// # Errors
     /// Any error poisons the store.

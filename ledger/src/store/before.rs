@@ -1,8 +1,8 @@
-//! Keeps how execution sees the store before a block: the values that it names, and the replay memory.
+//! Execution's view of the store before a block: prior values and the replay-protection set.
 //!
-//! In a large state each read waits for the disk. Where hashes are digested and the journal is kept, a key's
-//! current entry says all that execution asks, and a write needs that entry anyway: one read instead of three.
-//! Invariant: `state` and `places` tell the same of every key. Leaves where records lie to `derived`.
+//! With a large state, every read waits for the disk. If the digest covers value hashes and the state journal is
+//! enabled, a key's current journal entry (in `places`) has all that execution needs, and a write needs that entry
+//! anyway. This takes one read instead of three, and relies on `state` and `places` agreeing on every key.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -15,10 +15,10 @@ use crate::execute::{Remembered, StateView};
 use crate::journal::Place;
 use crate::state::{Digesting, Held, StateKey};
 
-/// Current entries of the journal that were read for a block.
+/// The current journal entries that were read while executing a block.
 pub(super) type ReadPlaces = HashMap<StateKey, Place>;
 
-/// The store before one block.
+/// The state before the block being executed.
 pub(super) struct Before<'d> {
     known: Known<'d>,
     has_journal: bool,
@@ -34,7 +34,7 @@ impl<'d> Before<'d> {
         }
     }
 
-    /// What the journal need not read again.
+    /// Returns the entries read so far, so that the journal update need not read them again.
     pub(super) fn into_places(self) -> ReadPlaces {
         self.places.into_inner().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,7 +1,7 @@
-//! Keeps how a store is copied while it is in use, and how such a copy becomes the store of another node.
+//! Checkpoints of a live store, and their conversion into the store of a new incarnation.
 //!
-//! Invariants: a copy is what a crash at that moment would have left, with everything derived at one height; a copy for
-//! another incarnation has promised nothing. Leaves where copies go, and what proves them whole, to `crate::backup`.
+//! A checkpoint is crash-consistent, with all derived data at one height. A copy that is given to a new incarnation
+//! keeps none of the old one's votes or acknowledgements. Backups add a manifest on top of this.
 
 use std::path::Path;
 
@@ -13,26 +13,26 @@ use super::record::{self, Family, VoteRecord, meta};
 use super::{OpenError, Store, StoreError};
 use crate::codec;
 
-/// Whose a store is, and how far it has come.
+/// A store's identity and progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// The network of its chain.
+    /// The network that the chain belongs to.
     pub network: NetworkId,
-    /// The incarnation that it is the store of.
+    /// The incarnation of the node that owns the store.
     pub incarnation: Incarnation,
-    /// The last block of its log.
+    /// The last block of the log.
     pub tip: BlockId,
-    /// The last height that it has executed.
+    /// The last executed height.
     pub executed: Height,
-    /// The height of its newest certificate; 0 for none, which block 0 does not need.
+    /// The height of the newest certificate, or 0 if there is none (block 0 needs none).
     pub certified: Height,
 }
 
 impl Store {
-    /// Whose the store is, and how far it has come.
+    /// Returns the store's identity and progress.
     ///
     /// # Errors
-    /// Where a record of that is damaged.
+    /// If the newest certificate or the record of the executed height is corrupt.
     pub fn standing(&self) -> Result<Standing, StoreError> {
         let newest = self.newest_certificate()?;
         Ok(Standing {
@@ -44,21 +44,21 @@ impl Store {
         })
     }
 
-    /// Makes a copy of the store in `dir`, which must not exist; the directory above it must. The store may be written
-    /// meanwhile. Nothing is copied that can be linked, so `dir` costs little on the store's own file system.
+    /// Creates a RocksDB checkpoint in `dir`, which must not exist, though its parent must. Writes may continue
+    /// meanwhile. Files are hard-linked if possible, so a checkpoint on the same file system takes little space.
     ///
     /// # Errors
-    /// Where the database fails, or `dir` cannot be written.
+    /// If the database fails or `dir` cannot be written.
     pub fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
         self.check_writable()?;
         self.0.database.checkpoint(dir)
     }
 
-    /// Makes the copy in `dir` the store of `incarnation`: nothing is left in it of what another one has promised, or
-    /// has seen others promise.
+    /// Assigns the store in `dir` to a new `incarnation`, and clears the old one's vote, start counter, recovery
+    /// target, last signed block and peer watermarks.
     ///
     /// # Errors
-    /// As [`Self::open`], or where it cannot be written.
+    /// Like [`Self::open`], or if the write fails.
     pub fn renew(dir: &Path, incarnation: Incarnation) -> Result<(), OpenError> {
         let store = Self::open(dir)?;
         let database = &store.0.database;
@@ -71,7 +71,7 @@ impl Store {
         for peer in store.promises()?.into_keys() {
             batch.delete_cf(family, record::promise_key(peer));
         }
-        // No vote of its own. The term is a fact of the chain: in an earlier one it must never stand for election.
+        // Clear the vote, but keep the tip's term: the node must never campaign in a term below it.
         let vote = VoteRecord {
             term: store.tip().term,
             voted_for: None,

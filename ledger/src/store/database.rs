@@ -1,6 +1,4 @@
-//! Keeps the rim to RocksDB: one handle, families by name, errors as ours. Nothing else in the crate calls RocksDB.
-//!
-//! Invariant: a batch is written whole or not at all. Leaves what a batch may hold to `log` and `executor`.
+//! The RocksDB wrapper: opening, column family lookup, reads, atomic batch writes and error conversion.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,17 +20,18 @@ use super::scan::{Scan, ScanSource};
 pub(super) const MAX_ITERATED_TABLES: usize = 64;
 /// See [`Database::scattered_read`].
 const KEEP_ONE_IN: u32 = 16;
-/// 2^32 over the golden ratio: unlike a count, its multiples never fall in step with the reads of each block.
+/// 2^32 divided by the golden ratio. Unlike a plain counter, its multiples do not correlate with a periodic read
+/// pattern.
 const GOLDEN_STEP: u32 = 0x9e37_79b9;
 
-/// How sure a write must be when it returns.
+/// How durable a write is when it returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Durability {
-    /// On the disk.
+    /// Written to the WAL and fsynced: survives a power failure.
     Synced,
-    /// In the write-ahead log: survives the process.
+    /// Written to the WAL without fsync: survives a crash of the process.
     Logged,
-    /// In memory only, until the next flush of all families.
+    /// In memtables only, until the next atomic flush.
     Derived,
 }
 
@@ -41,29 +40,29 @@ pub(super) struct Database {
     db: DB,
     dir: PathBuf,
     writable: bool,
-    /// Decides which of execution's reads stay in the cache.
+    /// The sequence that samples which of execution's reads fill the block cache.
     lot: AtomicU32,
 }
 
-/// How to open.
+/// How to open a database.
 pub(super) enum Mode<'p> {
-    /// To read and write; made where there is none.
+    /// Read-write, creating the database if it is missing.
     Create,
-    /// To read and write.
+    /// Read-write.
     Write,
-    /// To read. The text log goes to the directory that is given.
+    /// Read-only. RocksDB's info log goes to the given directory.
     Read(&'p Path),
-    /// To read what is in the tables of the log, beside whoever writes.
+    /// As a secondary instance that reads only the flushed headers and bodies, while the store is in use.
     Tables {
-        /// Where the text log goes.
+        /// The directory for RocksDB's info log.
         scratch: &'p Path,
-        /// Past the cache of the system.
+        /// Whether to bypass the page cache with direct I/O.
         direct: bool,
     },
 }
 
 impl Database {
-    /// Opens the database in `dir` with all families.
+    /// Opens the database in `dir`.
     pub(super) fn open(dir: &Path, settings: &StoreOptions, mode: &Mode<'_>) -> Result<Self, OpenError> {
         let create = matches!(mode, Mode::Create);
         if !create && !has_store(dir)? {
@@ -83,8 +82,9 @@ impl Database {
             }
             Mode::Tables { scratch, direct } => {
                 let mut database = options::database(settings, Some(scratch));
-                // There is no log of writes there: it would be brought into memory once more. Opened to read only,
-                // RocksDB (11.8) misses what it has noted of that log, and dies where it is told not to look.
+                // Point the WAL directory at one without logs, so that the WAL is not replayed into memory a second
+                // time. This needs a secondary instance: in read-only mode, RocksDB 11.8 rejects missing WAL files that
+                // its MANIFEST tracks, and crashes if that check is turned off.
                 database.set_wal_dir(scratch);
                 database.set_use_direct_reads(*direct);
                 let names = [Family::Headers.name(), Family::Bodies.name()];
@@ -101,61 +101,57 @@ impl Database {
         })
     }
 
-    /// The directory that it is in.
     pub(super) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Whether it was opened to write.
     pub(super) fn is_writable(&self) -> bool {
         self.writable
     }
 
-    /// The version of the format, where there is one.
+    /// The stored format version, if there is one.
     pub(super) fn format(&self) -> Result<Option<u32>, StoreError> {
         let bytes = self.get(Family::Meta, meta::FORMAT)?;
         Ok(bytes.map(|bytes| read_format(&bytes)))
     }
 
-    /// The handle of a family, for batches.
+    /// The handle of a column family.
     pub(super) fn family(&self, family: Family) -> Result<&ColumnFamily, StoreError> {
         self.db
             .cf_handle(family.name())
             .ok_or_else(|| StoreError::Database(format!("the column family {} is missing", family.name())))
     }
 
-    /// A number that RocksDB keeps of itself; 0 where it does not know of it.
+    /// An integer property of a column family, or 0 if RocksDB does not report it.
     pub(super) fn number(&self, family: Family, property: &str) -> Result<u64, StoreError> {
         let number = self.db.property_int_value_cf(self.family(family)?, property);
         Ok(number?.unwrap_or(0))
     }
 
-    /// The same of the database as a whole.
+    /// An integer property of the whole database, or 0 if RocksDB does not report it.
     pub(super) fn number_of_all(&self, property: &str) -> Result<u64, StoreError> {
         Ok(self.db.property_int_value(property)?.unwrap_or(0))
     }
 
-    /// Switches an option of a family, until the database is closed.
+    /// Sets a boolean option of a column family until the database is closed.
     pub(super) fn switch(&self, family: Family, option: &str, on: bool) -> Result<(), StoreError> {
         Ok(self
             .db
             .set_options_cf(self.family(family)?, &[(option, &on.to_string())])?)
     }
 
-    /// The value of a key.
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.db
             .get_cf(self.family(family)?, key)
             .map_err(|error| failed(family, error))
     }
 
-    /// Whether a key has a value.
     pub(super) fn contains(&self, family: Family, key: &[u8]) -> Result<bool, StoreError> {
         let found = self.db.get_pinned_cf(self.family(family)?, key);
         Ok(found.map_err(|error| failed(family, error))?.is_some())
     }
 
-    /// What `read` makes of the value of each key, in the order of `keys`.
+    /// Looks up `keys` in one multi-get, and maps each result with `read`, in the order of `keys`.
     pub(super) fn get_many<K: AsRef<[u8]>, T>(
         &self,
         family: Family,
@@ -172,7 +168,7 @@ impl Database {
             .collect()
     }
 
-    /// A family as it is now, to be scanned.
+    /// A source for scanning the current contents of a column family.
     pub(super) fn scan_source(&self, family: Family) -> Result<ScanSource<'_>, StoreError> {
         Ok(ScanSource {
             db: &self.db,
@@ -201,16 +197,18 @@ impl Database {
         Ok(self.db.raw_iterator_cf_opt(self.family(family)?, bulk_read()))
     }
 
-    /// An iterator over a family as it is now, for single records that are asked for by their order.
+    /// An iterator for execution's neighbour lookups, with the cache policy of [`Self::scattered_read`].
     pub(super) fn order(&self, family: Family) -> Result<DBRawIterator<'_>, StoreError> {
         Ok(self
             .db
             .raw_iterator_cf_opt(self.family(family)?, self.scattered_read(family)))
     }
 
-    /// Of what execution reads of the state, most is overwritten at once, and making room for it in the cache costs
-    /// more than reading it. So only one read in [`KEEP_ONE_IN`] leaves its blocks there: indexes and keys in
-    /// demand soon have their turn (bimodal insertion: Qureshi et al., ISCA 2007).
+    /// Read options for execution's random reads.
+    ///
+    /// Most state that execution reads is overwritten at once, and caching it costs more than reading it. So only one
+    /// read in [`KEEP_ONE_IN`] fills the block cache. Index blocks and hot keys still get there soon (bimodal
+    /// insertion: Qureshi et al., ISCA 2007).
     fn scattered_read(&self, family: Family) -> ReadOptions {
         let mut how = ReadOptions::default();
         if matches!(family, Family::State | Family::Places) {
@@ -219,7 +217,7 @@ impl Database {
         how
     }
 
-    /// The tables of a family.
+    /// The live SST files of a column family.
     pub(super) fn tables(&self, family: Family) -> Result<Vec<LiveFile>, StoreError> {
         let mut tables = self.db.live_files()?;
         tables.retain(|table| table.column_family_name == family.name());
@@ -265,7 +263,7 @@ impl Database {
         read_range(Scan::Lookups(source, Ok(None)), range, go_on).map_err(|error| failed(family, error))
     }
 
-    /// Merges the tables from `first` to `end`, so that what was deleted gives its room back.
+    /// Compacts the key range from `first` to `end`, which frees the space of deleted records.
     pub(super) fn compact(&self, family: Family, first: &[u8], end: &[u8]) -> Result<(), StoreError> {
         self.db.compact_range_cf(self.family(family)?, Some(first), Some(end));
         Ok(())
@@ -280,17 +278,17 @@ impl Database {
         Ok(())
     }
 
-    /// Gives up merges that are under way, and begins no more. RocksDB brings what is in memory into tables before.
+    /// Cancels running compactions and prevents new ones. RocksDB flushes the memtables first.
     pub(super) fn end_merges(&self) {
         self.db.cancel_all_background_work(true);
     }
 
-    /// All families as they are now.
+    /// A consistent snapshot of all column families.
     pub(super) fn snapshot(&self) -> Snapshot<'_> {
         self.db.snapshot()
     }
 
-    /// Writes a batch.
+    /// Writes a batch atomically.
     pub(super) fn write(&self, batch: WriteBatch, durability: Durability) -> Result<(), StoreError> {
         if !self.writable {
             return Err(StoreError::ReadOnly);
@@ -301,23 +299,23 @@ impl Database {
         Ok(self.db.write_opt(batch, &how)?)
     }
 
-    /// Brings everything that is in memory into tables: what a clean stop does, so that the next start replays nothing.
+    /// Flushes the memtables of all column families.
     pub(super) fn flush(&self) -> Result<(), StoreError> {
         let families: Result<Vec<&ColumnFamily>, StoreError> =
             Family::ALL.into_iter().map(|family| self.family(family)).collect();
         Ok(self.db.flush_cfs_opt(&families?, &rocksdb::FlushOptions::default())?)
     }
 
-    /// Makes a copy in `dir`, which must not exist: tables are linked where both are on one file system.
+    /// Creates a checkpoint in `dir`, which must not exist. Tables are hard-linked if it is on the same file system.
     ///
-    /// Every memtable is flushed first. That is what brings derived records into the copy, for no log has them; and as
-    /// `atomic_flush` is on, all of them are of one height. Of the log the copy may have more.
+    /// All memtables are flushed first, which brings in the derived records that bypass the WAL. With `atomic_flush`
+    /// they are all at one height. The checkpoint's log may extend beyond that height.
     pub(super) fn checkpoint(&self, dir: &Path) -> Result<(), StoreError> {
         Ok(Checkpoint::new(&self.db)?.create_checkpoint(dir)?)
     }
 }
 
-/// An error of reading, with the family that it is about: what is to be done depends on it.
+/// Converts a read error. The message names the column family, because the remedy depends on it.
 pub(super) fn failed(family: Family, error: rocksdb::Error) -> StoreError {
     let is_io = error.kind() == ErrorKind::IOError || is_environmental(error.as_ref());
     let text = format!("reading {}: {}", family.name(), error.into_string());
@@ -353,7 +351,7 @@ fn read_range(
     records.status()
 }
 
-/// A long iteration leaves the cache to others and is checked.
+/// Read options for long scans: verify checksums and do not fill the block cache.
 pub(super) fn bulk_read() -> ReadOptions {
     let mut how = ReadOptions::default();
     how.fill_cache(false);
@@ -365,7 +363,8 @@ fn read_format(bytes: &[u8]) -> u32 {
     bytes.try_into().map_or(u32::MAX, u32::from_be_bytes)
 }
 
-/// Why RocksDB did not open: in use, another format (which may have other families), or what it says.
+/// Classifies a failure to open: locked, another format version (which may have other column families), corruption, or
+/// any other RocksDB error.
 fn explain(dir: &Path, mode: &Mode<'_>, error: &rocksdb::Error) -> OpenError {
     let text = error.as_ref();
     let is_locked = text.contains("While lock file") && !text.contains("No locks available");
@@ -406,7 +405,7 @@ fn explain(dir: &Path, mode: &Mode<'_>, error: &rocksdb::Error) -> OpenError {
 mod tests {
     use super::*;
 
-    /// Merges three tables of one family; answers with how many there are then.
+    /// Compacts three tables of one family, and returns the number of tables left.
     fn tables_after_a_merge(before: impl FnOnce(&Database)) -> u64 {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::open(dir.path(), &StoreOptions::default(), &Mode::Create).unwrap();

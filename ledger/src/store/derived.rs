@@ -1,8 +1,8 @@
-//! Keeps the one way of derived records into the store, and of those that execution needs again back out of it.
+//! The writer and reader through which execution accesses derived records.
 //!
-//! Invariants: what a block leaves is written in one batch with its height; a record that execution reads again is kept
-//! whoever executes, of the others [`Unread`] says what becomes. Leaves which records there are to `executor` and
-//! `journal`, and their bytes to `record`.
+//! On a node, all records of a block are written in one batch with the executed height. A verifier buffers them in an
+//! [`Overlay`] instead. Records that execution reads back are always kept; [`WriteOnlyPolicy`] decides what happens to
+//! the others.
 
 use quipu_crypto::id::Height;
 use rocksdb::WriteBatch;
@@ -16,18 +16,18 @@ use super::record::Family;
 use super::unread::Unread;
 use super::view::RawRecords;
 
-/// Records on their way.
+/// Collects derived records and writes them to the store.
 pub(super) struct Derived {
     store: Store,
-    /// Of this block.
+    /// The writes of the current block.
     batch: WriteBatch,
-    /// Where they wait that a verifier reads again; a node has none, for others read its store.
+    /// The verifier's in-memory overlay. A node has none, because other threads read its store.
     near: Option<Near>,
     readers: Readers,
     pub(super) unread: Unread,
 }
 
-/// What execution reads.
+/// Reads derived records, from the overlay if there is one, and otherwise from the database.
 #[derive(Clone, Copy)]
 pub(crate) struct Known<'d> {
     pub(super) database: &'d Database,
@@ -36,7 +36,7 @@ pub(crate) struct Known<'d> {
 }
 
 impl Derived {
-    /// `beneath` tells whether the store has derived records already.
+    /// `beneath` says whether the database already holds derived records.
     pub(super) fn new(store: &Store, unread: Unread, beneath: bool) -> Self {
         let verifies = !matches!(unread, Unread::Stored);
         Self {
@@ -56,7 +56,7 @@ impl Derived {
         }
     }
 
-    /// Puts records that execution reads again; takes away those without a value.
+    /// Writes records that execution reads back. A value of `None` deletes the key.
     pub(super) fn put<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &mut self,
         family: Family,
@@ -76,7 +76,7 @@ impl Derived {
         Ok(())
     }
 
-    /// Puts records which execution never reads again.
+    /// Stores, checksums or drops records that execution never reads back, according to the policy.
     pub(super) fn put_unread<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &mut self,
         family: Family,
@@ -93,7 +93,7 @@ impl Derived {
         }
     }
 
-    /// Takes away all from one key to before another.
+    /// Deletes the keys in `from..to`.
     pub(super) fn remove(&mut self, family: Family, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
         match &mut self.near {
             Some(near) => near.remove(family, from, to),
@@ -104,12 +104,12 @@ impl Derived {
         Ok(())
     }
 
-    /// What was put for the store since the last time.
+    /// Takes the writes collected since the last call.
     pub(super) fn take_batch(&mut self) -> WriteBatch {
         std::mem::take(&mut self.batch)
     }
 
-    /// Ends a block: all that it leaves is there, or nothing.
+    /// Finishes a block: writes its batch atomically or, with an overlay, flushes the overlay if it is full.
     pub(super) fn write(&mut self, executed: Height) -> Result<(), StoreError> {
         if self.near.is_none() {
             let batch = self.take_batch();
@@ -122,7 +122,8 @@ impl Derived {
         Ok(())
     }
 
-    /// Makes [`Known::records`] show everything.
+    /// Flushes the overlay if records are split between it and the database, so that [`DerivedReader::records`] sees
+    /// all.
     pub(super) fn gather(&mut self) -> Result<(), StoreError> {
         match &self.near {
             Some(near) if !near.is_all() => self.settle(),
@@ -130,7 +131,7 @@ impl Derived {
         }
     }
 
-    /// Brings everything into the store, for others to read.
+    /// Writes the overlay, if there is one, to the database.
     pub(super) fn settle(&mut self) -> Result<(), StoreError> {
         let Some(near) = &mut self.near else { return Ok(()) };
         self.store.check_writable()?;
@@ -141,11 +142,12 @@ impl Derived {
 
 /// A key and its value.
 pub(crate) type Record = (Box<[u8]>, Box<[u8]>);
-/// Records in the order of their keys.
+/// An iterator over records in key order.
 pub(crate) type Records<'d> = Box<dyn Iterator<Item = Result<Record, StoreError>> + 'd>;
 
 impl<'d> Known<'d> {
-    /// All of a family. Where some are in the store and some are yet to come there, those in the store.
+    /// All records of a column family. If they are split between overlay and database, only the database's are
+    /// returned.
     pub(crate) fn records(self, family: Family) -> Result<Records<'d>, StoreError> {
         if let Some(records) = self.near.and_then(|near| near.records(family)) {
             return Ok(Box::new(records.map(|(key, value)| Ok((key.into(), value.into())))));
@@ -156,7 +158,7 @@ impl<'d> Known<'d> {
         )))
     }
 
-    /// What `read` makes of the value of each key, in the order of `keys`.
+    /// Looks up `keys` and maps each result with `read`, in the order of `keys`.
     pub(super) fn get_many<K: AsRef<[u8]> + Sync, T: Send>(
         &self,
         family: Family,
@@ -175,7 +177,6 @@ impl<'d> Known<'d> {
         each.collect()
     }
 
-    /// Whether a key has a value.
     pub(super) fn contains(&self, family: Family, key: &[u8]) -> Result<bool, StoreError> {
         match self.near.and_then(|near| near.get(family, key)) {
             Some(value) => Ok(value.is_some()),

@@ -1,6 +1,6 @@
-//! Keeps what can go wrong with a store: when it is opened or made ([`OpenError`]), when it is used ([`StoreError`]).
+//! Errors of opening or creating a store ([`OpenError`]) and of using it ([`StoreError`]).
 //!
-//! Invariant: an error names the height or the record that it is about, and both values where two should be equal.
+//! An error identifies the affected height or record, and includes both values of a mismatch.
 
 use std::path::PathBuf;
 
@@ -10,28 +10,28 @@ use quipu_crypto::id::{BlockId, Height};
 use crate::block::BlockError;
 use crate::codec::DecodeError;
 
-/// Why a store was not opened, or not made.
+/// Why a store could not be opened or created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// Another process has it open.
+    /// Another process has the store open.
     #[error("{} is in use by another process", dir.display())]
     InUse {
         /// The store's directory.
         dir: PathBuf,
     },
-    /// There is no store, or one whose making was cut short.
+    /// The directory has no store, or its creation was interrupted.
     #[error("there is no store in {}", dir.display())]
     NoStore {
         /// The directory.
         dir: PathBuf,
     },
-    /// There is one already.
+    /// The directory already has a store.
     #[error("there is a store in {} already", dir.display())]
     Exists {
         /// The directory.
         dir: PathBuf,
     },
-    /// It was written by another generation of this program.
+    /// The store has a format version that this program does not support.
     #[error(
         "the store in {} has format {found}, this program reads format {known}: {}",
         dir.display(),
@@ -40,131 +40,134 @@ pub enum OpenError {
     Format {
         /// The directory.
         dir: PathBuf,
-        /// The version that it has.
+        /// The store's format version.
         found: u32,
         /// The version that this program reads and writes.
         known: u32,
     },
     /// The database cannot read its own files.
     #[error(
-        "the database in {} is damaged and cannot be opened: {text}. Nothing was changed. The other nodes have the \
-         whole chain: put back a copy of this directory, or make a new node and have it added to the network",
+        "the database in {} is damaged and cannot be opened: {text}. Nothing was changed. The other nodes \
+             have the whole chain: restore this directory from a backup, or create a new node and add it to the \
+             network",
         dir.display()
     )]
     Damaged {
         /// The store's directory.
         dir: PathBuf,
-        /// What the database says.
+        /// RocksDB's error message.
         text: String,
     },
-    /// It opened, but holds something that it cannot hold.
+    /// Another database error, or a missing or invalid record that is needed at startup.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// What to do with a store of another format.
+/// Advice for a store with another format version.
 const fn other_version(found: u32, known: u32) -> &'static str {
     if found < known {
-        "an earlier version wrote it. Nothing was changed. Go on with that version, or carry the ledger over as in \
-         docs/operating.md, \"Upgrading\""
+        "an earlier version wrote it. Nothing was changed. Keep using that version, or migrate the ledger \
+             as described in docs/operating.md, \"Upgrading\""
     } else {
         "a later version wrote it. Nothing was changed. Use that version"
     }
 }
 
-/// Why the store did not do what it was asked for.
+/// An error of a store operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// A write failed before, and nobody knows what is on disk; or the store was closed. Nothing is written any more.
-    #[error("the store takes no more writes: {0}")]
+    /// The store rejects writes, because it was closed or because an earlier write failed and left the disk in an
+    /// unknown state.
+    #[error("the store no longer accepts writes: {0}")]
     Poisoned(String),
     /// The store was opened for reading only.
     #[error("the store was opened for reading only")]
     ReadOnly,
-    /// What was to be read from memory alone is not there.
+    /// A cache-only read needed a record that is not in memory.
     #[error("the record is not in memory")]
     NotAtHand,
     /// An executor of this store exists already.
     #[error("the store has an executor already")]
     ExecutorExists,
-    /// A block was to be appended that does not follow on the tip. The store is poisoned by it.
-    #[error("block {block} does not follow on the tip {tip}")]
+    /// The block to append does not extend the tip. This poisons the store.
+    #[error("block {block} does not extend the tip {tip}")]
     NotNext {
-        /// The block.
+        /// The rejected block.
         block: BlockId,
-        /// The tip.
+        /// The tip of the log.
         tip: BlockId,
     },
-    /// A block was to be written back that is not the one that stands there. The store is poisoned by it.
-    #[error("block {block} is not the one to write back: the chain has {expected:?} there")]
+    /// The block offered as a repair is not the one that the chain has at its height. This poisons the store.
+    #[error("cannot repair the log with block {block}: the chain expects {expected:?} at that height")]
     NotRestorable {
-        /// The block.
+        /// The rejected block.
         block: BlockId,
-        /// What the chain names at its height, where it names any.
+        /// The hash that the chain has at that height, if it is known.
         expected: Option<Hash>,
     },
-    /// Blocks were to be cut off that are executed, or do not exist. The store is poisoned by it.
+    /// A truncation would remove executed blocks, or leave no tip. This poisons the store.
     #[error("cannot truncate from {from}: executed to {executed}, tip {tip}")]
     Truncation {
-        /// First height to be cut off.
+        /// The first height to remove.
         from: Height,
         /// Last executed height.
         executed: Height,
-        /// The tip.
+        /// The tip of the log.
         tip: BlockId,
     },
-    /// A block was to be executed that is not the next one, or not in the log.
+    /// The block to execute does not follow the last executed one, or is not in the log.
     #[error("block {block} is not the next to execute, or not in the log: executed to {executed}")]
     NotExecutable {
-        /// The block.
+        /// The rejected block.
         block: BlockId,
         /// The last executed block.
         executed: BlockId,
     },
-    /// Of a block only the header is here: the node began above it, or has pruned it. It is not damaged.
-    #[error("block {height} is not kept here: this node has what happened from block {from} on")]
+    /// Only the block's header is stored, because the block was pruned or has not been backfilled yet. This is not
+    /// corruption.
+    #[error("block {height} is not kept here: this node has the blocks from {from} on")]
     NotHere {
-        /// Its height.
+        /// The height of the requested block.
         height: Height,
-        /// The first height above it of which everything is here.
+        /// The first height above it that is stored in full.
         from: Height,
     },
-    /// A block is damaged or missing.
+    /// A block is corrupt, unreadable or missing.
     #[error("block {height} {}: {damage}", verdict(damage))]
     DamagedBlock {
-        /// Its height.
+        /// The height of the block.
         height: Height,
-        /// How.
+        /// What is wrong with it.
         damage: BlockDamage,
     },
-    /// A record is damaged or missing.
+    /// A record is corrupt or missing.
     #[error("record {key} in {family} is damaged: {error}")]
     DamagedRecord {
         /// Name of the column family.
         family: &'static str,
         /// The key, escaped.
         key: String,
-        /// How.
+        /// What is wrong with it.
         error: RecordDamage,
     },
-    /// The database answered with an error.
+    /// RocksDB returned an error.
     #[error("the database failed: {0}")]
     Database(String),
-    /// The disk did not answer: nothing is known of what lies there.
-    #[error("the disk did not answer: {0}")]
+    /// A read failed with an I/O error. The stored data may be intact.
+    #[error("disk read failed: {0}")]
     Disk(String),
-    /// The operating system answered with an error.
+    /// An operating system call failed.
     #[error("{what}: {error}")]
     System {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// The answer.
+        /// The error message.
         error: String,
     },
 }
 
 impl StoreError {
-    /// Whether the disk did not answer, as opposed to having answered with something damaged: it may do so later.
+    /// Whether a read failed with an I/O error instead of returning corrupt data, so that a retry may succeed.
     #[must_use]
     pub const fn may_pass(&self) -> bool {
         matches!(
@@ -190,7 +193,7 @@ impl StoreError {
             .is_some_and(|message| message.contains("Input/output error"))
     }
 
-    /// What RocksDB said, if the error comes from there.
+    /// RocksDB's message, if the error came from RocksDB.
     pub(super) fn message(&self) -> Option<&str> {
         match self {
             Self::Database(message)
@@ -234,22 +237,22 @@ const fn verdict(damage: &BlockDamage) -> &'static str {
     }
 }
 
-/// How a block is damaged.
+/// What is wrong with a stored block.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlockDamage {
-    /// The database cannot read one of its records.
+    /// RocksDB reports corruption when reading the header or the body.
     #[error("the database cannot read it: {0}")]
     Unreadable(String),
-    /// The disk did not answer.
-    #[error("the disk did not answer: {0}")]
+    /// The read failed with an I/O error. The block may be intact.
+    #[error("disk read failed: {0}")]
     NotRead(String),
-    /// Its header's record cannot be read.
+    /// The header record cannot be decoded.
     #[error("the header's record is {0}")]
     Record(DecodeError),
-    /// The stored hash is not that of the stored header.
+    /// The stored header does not match the hash stored with it.
     #[error("the header does not have the hash that is stored with it")]
     Hash,
-    /// The header is of another height.
+    /// The stored header belongs to this other height.
     #[error("the header is that of block {0}")]
     Height(Height),
     /// There is a header but no body.
@@ -258,28 +261,28 @@ pub enum BlockDamage {
     /// There is a body but no header, or a gap below the tip.
     #[error("its header is missing")]
     NoHeader,
-    /// Header and body are not a block.
+    /// The header and the body do not form a valid block.
     #[error(transparent)]
     Block(#[from] BlockError),
-    /// The chain names it for its membership, and it carries none.
+    /// A header refers to this block as its membership block, but it contains no membership.
     #[error("it carries no membership")]
     NoMembership,
-    /// It does not follow on the block below it.
-    #[error("it does not name the block below it")]
+    /// The block's `previous` hash does not match the block stored below it.
+    #[error("it does not link to the previous block")]
     Chain,
 }
 
-/// How a record is damaged.
+/// What is wrong with a stored record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordDamage {
-    /// Its bytes are not valid.
+    /// The record cannot be decoded.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// There is none.
+    /// The record is missing.
     #[error("it is missing")]
     Missing,
-    /// It points to a transaction or an operation that is not there.
-    #[error("it points to what is not there")]
+    /// The record refers to a block, transaction or operation that does not exist, or disagrees with a related record.
+    #[error("it refers to data that is missing or does not match")]
     Dangling,
 }
 

@@ -1,8 +1,8 @@
-//! Keeps the one writer of what is derived: executes committed blocks and writes what follows from them.
+//! The executor, which executes committed blocks and writes the derived data.
 //!
-//! Invariants: state, results, history, indexes and replay memory of a height are written in one batch with that
-//! height, without the WAL: a crash takes them back together, to an earlier height, and the log replays the rest.
-//! Executed <= tip. Leaves the rules to `crate::execute`, and knowing what is committed to the caller.
+//! The state, results, key history, indexes and replay-protection set of a block are written in one batch with its
+//! height, bypassing the WAL. A crash reverts all of them to the same earlier height, and the remaining blocks are
+//! executed again from the log. The executed height never exceeds the tip. The caller must pass only committed blocks.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ use crate::membership::Membership;
 use crate::operation::Version;
 use crate::result::TransactionResult;
 
-/// Executes blocks, one after the other. There is one for a store.
+/// Executes blocks in order and stores the results. A store has at most one executor at a time.
 pub struct Executor {
     store: Store,
     derived: Derived,
@@ -40,41 +40,41 @@ pub struct Executor {
     frontier: Frontier,
     /// None in a network without state proofs.
     journal: Option<Journal>,
-    /// The last executed block and its time.
+    /// The last executed block. `time` is its timestamp.
     last: BlockId,
     time: TimeMs,
-    /// The one in force there.
+    /// The membership in force at the last executed block.
     membership: Arc<Membership>,
 }
 
-/// What came of a block.
+/// The result of executing a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExecutedBlock {
-    /// The quadruple after it.
+    /// The execution commitment after the block.
     pub executed: Executed,
-    /// One for each of its transactions, in order.
+    /// The result of each transaction, in block order.
     pub results: Vec<TransactionResult>,
 }
 
 impl Executor {
-    /// Takes up execution where the store left it: at a lower height than before, where a crash came between.
+    /// Resumes execution at the store's executed height, which a crash may have lowered.
     ///
     /// # Errors
-    /// Where there is an executor already, or what it needs is damaged.
+    /// If the store already has an executor, or a record that it needs is corrupt.
     pub fn open(store: &Store) -> Result<Self, StoreError> {
         Self::open_with(store, Workers::none())
     }
 
-    /// [`Self::open`], with threads that execute each block together. What comes of it is the same.
+    /// Like [`Self::open`], with a thread pool for parallel execution. The results are the same.
     ///
     /// # Errors
-    /// As [`Self::open`].
+    /// Like [`Self::open`].
     pub fn open_with(store: &Store, workers: Workers) -> Result<Self, StoreError> {
         Self::open_to(store, workers, Unread::Stored)
     }
 
-    /// [`Self::open_with`], where `unread` tells what becomes of records that execution never reads again. A store that
-    /// has executed something goes on as it began.
+    /// Like [`Self::open_with`], with a policy for write-only records. A store that has executed before keeps its
+    /// original policy, and `unread` is ignored.
     pub(crate) fn open_to(store: &Store, workers: Workers, unread: Unread) -> Result<Self, StoreError> {
         store.claim_executor()?;
         Self::resume(store, workers, unread).inspect_err(|_| store.release_executor())
@@ -150,7 +150,7 @@ impl Executor {
         Ok(executor)
     }
 
-    /// The quadruple after the last executed block.
+    /// The execution commitment after the last executed block.
     #[must_use]
     pub const fn executed(&self) -> Executed {
         self.progress.executed
@@ -162,21 +162,21 @@ impl Executor {
         self.last
     }
 
-    /// The membership in force there: whoever may write, may write by it.
+    /// The membership in force at the last executed block, which determines write permissions.
     #[must_use]
     pub const fn membership(&self) -> &Arc<Membership> {
         &self.membership
     }
 
-    /// What becomes of records that execution never reads again.
+    /// The policy for records that execution never reads back.
     pub(crate) const fn unread(&self) -> &Unread {
         &self.derived.unread
     }
 
-    /// All records that execution reads again, and what was counted of the others, where they are not stored.
+    /// Returns a reader of the derived records, and the checksums of the write-only records if those are checksummed.
     ///
     /// # Errors
-    /// Where the database fails, which poisons the store.
+    /// If flushing the overlay fails, which poisons the store.
     pub(crate) fn known(&mut self) -> Result<(Known<'_>, Option<&Counts>), StoreError> {
         self.derived.gather()?;
         let counts = match &self.derived.unread {
@@ -186,10 +186,10 @@ impl Executor {
         Ok((self.derived.known(), counts))
     }
 
-    /// Brings everything into the store that waits to be written.
+    /// Writes the verifier's overlay, if there is one, to the database.
     ///
     /// # Errors
-    /// Where the database fails, which poisons the store.
+    /// If the write fails, which poisons the store.
     pub(crate) fn settle(&mut self) -> Result<(), StoreError> {
         self.derived.settle()
     }
@@ -197,7 +197,7 @@ impl Executor {
     /// Executes the next block, which must be committed and in the log.
     ///
     /// # Errors
-    /// Where it is not the next one, or the database fails. An error of the write poisons the store.
+    /// If it is not the next block, or the database fails. A failed write poisons the store.
     pub fn execute(&mut self, block: &Block) -> Result<ExecutedBlock, StoreError> {
         self.store.check_writable()?;
         let (id, tip) = (block.id(), self.store.tip());
@@ -241,7 +241,7 @@ impl Executor {
     }
 }
 
-/// The state after a block, and who wrote it.
+/// Writes a block's state changes and their key history entries.
 fn put_effects(derived: &mut Derived, height: Height, effects: &Effects<'_>) -> Result<(), StoreError> {
     let changes = effects.changes.iter();
     let values = changes.filter_map(|change| match change.after {
@@ -263,7 +263,7 @@ fn put_effects(derived: &mut Derived, height: Height, effects: &Effects<'_>) -> 
     derived.put_unread(Family::History, written)
 }
 
-/// How far execution is: what it takes to go on from there.
+/// Writes a block's results, and the metadata needed to resume execution after it.
 fn put_progress(
     derived: &mut Derived,
     progress: &Progress,
@@ -295,7 +295,7 @@ impl Drop for Executor {
 }
 
 impl Store {
-    /// Writes what follows from a height.
+    /// Writes the derived records of the block at `executed`, and advances the executed height.
     pub(super) fn write_derived(&self, batch: WriteBatch, executed: Height) -> Result<(), StoreError> {
         self.check_writable()?;
         let written = self.0.database.write(batch, Durability::Derived);
@@ -305,7 +305,7 @@ impl Store {
     }
 }
 
-/// What the quadruple of a height names: block 0 says nothing of the state yet.
+/// The state root for the execution commitment at `height`. It is zero for block 0, and without a journal.
 fn root_of(journal: Option<&Journal>, height: Height) -> Hash {
     let journal = journal.filter(|_| height > Height::ZERO);
     journal.map_or(Hash::ZERO, Journal::root)

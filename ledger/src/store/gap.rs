@@ -1,8 +1,8 @@
-//! Keeps what the store knows to be missing: bodies, results, history and index of heights that a node passed over when
-//! it took a state image ([`Gap`]), and bodies that were pruned.
+//! Tracking of data that is absent by design: the blocks that state sync skipped ([`Gap`]), and pruned bodies.
 //!
-//! Invariants: headers and membership blocks are always there; what is missing is never taken for damage, nor for what
-//! never was. A gap is closed from its upper end, each piece in one batch with what is left of the gap.
+//! Headers and membership blocks are always stored. Reading absent data gives [`StoreError::NotHere`], never a
+//! corruption error or an empty result. Backfill closes a gap from the top, and updates the gap in the same batch as
+//! the blocks.
 
 use quipu_crypto::id::{Height, TimeMs};
 use rocksdb::WriteBatch;
@@ -15,16 +15,17 @@ use super::{Store, read_meta};
 use crate::block::{Block, Executed};
 use crate::codec;
 
-/// Heights of which only the headers are here.
+/// A range of heights that state sync skipped. Their bodies, results, key history and index entries await backfill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
-    /// The first of them.
+    /// The first height of the range.
     pub first: Height,
-    /// The quadruple after the last of them, as a later header names it: what is fetched must lead to it.
+    /// The execution commitment at the last height of the range, taken from a later header. Backfilled results must
+    /// match it.
     pub last: Executed,
 }
 
-/// All that is missing.
+/// The ranges that the store lacks because of state sync or pruning.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Missing {
     pub(super) gap: Option<Gap>,
@@ -42,7 +43,7 @@ impl Missing {
         })
     }
 
-    /// Where the body at `height` is known to be missing, the first height above it that has one.
+    /// If the body at `height` lies in an absent range, returns the first height above that range.
     fn body(&self, height: Height) -> Option<Height> {
         let gap = self.gap.filter(|gap| (gap.first..=gap.last.height).contains(&height));
         let above = gap.map(|gap| gap.last.height.next());
@@ -53,7 +54,7 @@ impl Missing {
 }
 
 impl Store {
-    /// The heights of which only the headers are here, where there are some.
+    /// The range of heights that awaits backfill, if any.
     #[must_use]
     pub fn gap(&self) -> Option<Gap> {
         self.missing().gap
@@ -65,7 +66,7 @@ impl Store {
         self.missing().pruned
     }
 
-    /// The error of a block whose body is not there: it was never here, or is here no more, or it is damaged.
+    /// The error for a missing body: [`StoreError::NotHere`] if it was pruned or is in the gap, and `damage` otherwise.
     pub(super) fn no_body(&self, height: Height, damage: StoreError) -> StoreError {
         match self.missing().body(height) {
             Some(from) => StoreError::NotHere { height, from },
@@ -73,11 +74,11 @@ impl Store {
         }
     }
 
-    /// How long after its block the id of a transaction may be remembered, by the membership of the chain that allows
-    /// most, ms.
+    /// The longest time that a transaction can outlive its block under any membership of the chain, in milliseconds.
+    /// This bounds the blocks needed to rebuild the replay-protection set.
     ///
     /// # Errors
-    /// Where a membership block cannot be read.
+    /// If a membership block cannot be read.
     pub fn longest_memory(&self) -> Result<u64, StoreError> {
         let mut longest = 0;
         let mut at = Some(self.tip().height);
@@ -95,10 +96,10 @@ impl Store {
         Ok(longest)
     }
 
-    /// Whether everything is known here that happened from `first` to `last`.
+    /// Checks that no height in `first..=last` lies in the gap.
     ///
     /// # Errors
-    /// [`StoreError::NotHere`] where some of it is not.
+    /// [`StoreError::NotHere`] if one does.
     pub fn check_known(&self, first: Height, last: Height) -> Result<(), StoreError> {
         match self.gap() {
             Some(gap) if gap.first <= last && first <= gap.last.height => Err(StoreError::NotHere {
@@ -109,7 +110,7 @@ impl Store {
         }
     }
 
-    /// Puts what is left of the gap into a batch; the caller sets it when that is written.
+    /// Adds the new gap to `batch`. The caller updates the in-memory copy after writing the batch.
     pub(super) fn put_gap(&self, batch: &mut WriteBatch, gap: Option<Gap>) -> Result<(), StoreError> {
         let family = self.0.database.family(Family::Meta)?;
         match gap {

@@ -1,7 +1,7 @@
-//! Keeps the ids of executed transactions: all of them in the index, and in the replay memory those yet to expire.
+//! The transaction index, which has all executed ids, and the replay-protection set, which has the unexpired ones.
 //!
-//! Invariant: a transaction that was executed, and expires after the time of the last executed block, is in the replay
-//! memory. So a new one is known as new without the index, which grows for ever and in time outgrows any cache.
+//! Every executed transaction that expires after the last executed block's time is in the replay-protection set. A new
+//! transaction can therefore be recognised without reading the index, which grows without bound and outgrows any cache.
 
 use quipu_crypto::id::TimeMs;
 
@@ -14,16 +14,17 @@ use crate::execute::{Effects, Remembered, replay_boundary};
 use crate::operation::Version;
 
 impl Store {
-    /// Whether each of `transactions` is known to stand in an executed block, in their order. For one that has not
-    /// expired the cost does not grow with the chain, as that of [`super::ReadView::transaction`] does.
+    /// Returns, for each of `transactions`, whether it is known to be in an executed block. Unlike with
+    /// [`super::ReadView::transaction`], the cost for an unexpired transaction does not grow with the chain.
     ///
     /// # Errors
-    /// Where the database fails for any of them.
+    /// If any lookup fails.
     pub fn were_executed(&self, transactions: &[Remembered]) -> Result<Vec<bool>, StoreError> {
         let database = &self.0.database;
         let keys: Vec<_> = transactions.iter().map(record::recent_key).collect();
         let remembered = database.get_many(Family::Recent, &keys, |_, found| Ok(found.is_some()))?;
-        // Read after the look, and set before a block is written: it covers whatever was forgotten meanwhile.
+        // The executor sets this time before writing a block, and it is read after the lookup, so it accounts for any
+        // entries that were evicted concurrently.
         let remembers_after = self.position().remembers_after;
         let was_executed = |(transaction, remembered): (&Remembered, bool)| {
             if remembered || remembers_after.is_some_and(|time| transaction.expires_at > time) {
@@ -35,7 +36,7 @@ impl Store {
     }
 }
 
-/// Puts the ids of a block; `before` is the time of the one below it.
+/// Records a block's transaction ids and evicts expired ones. `before` is the previous block's time.
 pub(super) fn put(
     derived: &mut Derived,
     block: &Block,
@@ -54,7 +55,7 @@ pub(super) fn put(
         let (from, to) = record::forgotten_range(last, boundary);
         derived.remove(Family::Recent, &from, &to)?;
     }
-    // In order of keys, as the changes are: neighbours find their place in memory at half the cost.
+    // Insert in key order, as for state changes, which halves the cost of memtable inserts.
     let mut first: Vec<(Remembered, Version)> = effects.first.iter().copied().filter_map(at).collect();
     first.sort_unstable_by_key(|(entry, _)| entry.id);
     let positions = first
@@ -66,7 +67,7 @@ pub(super) fn put(
         Family::Recent,
         first.iter().map(|(entry, _)| (record::recent_key(entry), Some([]))),
     )?;
-    // These are read again: the first position of an id stays.
+    // An expired transaction may have been executed before, so check the index: an id keeps its first position.
     for (entry, version) in effects.expired.iter().copied().filter_map(at) {
         let id = entry.id.0.as_bytes();
         if !derived.known().contains(Family::Transactions, id)? {

@@ -1,8 +1,8 @@
-//! Keeps where the state journal lies: its entries in order, the current one of each key, and its pieces.
+//! Storage of the authenticated state journal: its entries (`journal`), each key's current entry (`places`), and its
+//! fixed-size subtrees (`pieces`).
 //!
-//! Invariants: entries are written once; a place says what the entry that it names says, so that a write never reads
-//! the journal itself; all of it is written in the batch of the block that it follows from. Leaves which entries those
-//! are to `crate::journal`.
+//! Entries are immutable. A `places` record repeats the contents of the entry that it points to, so execution never
+//! reads `journal`. All three column families are updated in the batch of the block that changes them.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
@@ -22,7 +22,7 @@ use crate::journal::{self, Entry, Journal, PIECE, Piece, Place, Places};
 use crate::operation::Version;
 use crate::state::StateKey;
 
-/// Reads the journal as it is after the last executed block. `left` is there where its entries are not.
+/// Loads the journal as of the last executed block. A verifier's store has no entries, and passes `left` instead.
 pub(super) fn open(database: &Database, left: Option<&Left>) -> Result<Journal, StoreError> {
     let pieces = read_pieces(database.iterate(Family::Pieces)?)?;
     if let Some(left) = left {
@@ -58,14 +58,14 @@ fn read_pieces(mut records: DBRawIterator<'_>) -> Result<Vec<Piece>, StoreError>
     Ok(pieces)
 }
 
-/// Begins a journal, with the entry that every one begins with.
+/// Creates a journal with the fixed initial entry.
 pub(super) fn begin(derived: &mut Derived) -> Result<Journal, StoreError> {
     let mut journal = Journal::restore(Vec::new(), Frontier::new());
     put(derived, &mut journal, &[Entry::first()])?;
     Ok(journal)
 }
 
-/// Appends what a block's changes add.
+/// Appends the entries for a block's state changes.
 pub(super) fn advance(
     derived: &mut Derived,
     journal: &mut Journal,
@@ -80,8 +80,8 @@ pub(super) fn advance(
         let (known, order) = (derived.known(), None);
         journal::entries(&mut Stored { known, read, order }, height, changes)?
     };
-    // The next key is not above where its place was lost, and only the one below knew of it. That would give this node
-    // a journal of its own, and no word of the cause.
+    // A next-key link that does not point upwards means that this key's `places` record was lost, although its
+    // predecessor still links to it. Report that now, or the journal would diverge from other nodes' with no clue why.
     let mut keys = entries
         .iter()
         .filter_map(|entry| Some((entry.key.as_ref()?, entry.link.next.as_ref()?)));
@@ -91,7 +91,7 @@ pub(super) fn advance(
     put(derived, journal, &entries)
 }
 
-/// Appends entries, and keeps the current one of each key.
+/// Appends entries, and updates each key's current entry and the affected subtrees.
 pub(super) fn put(derived: &mut Derived, journal: &mut Journal, entries: &[Entry]) -> Result<(), StoreError> {
     let encoded: Vec<Vec<u8>> = entries.iter().map(Entry::encode).collect();
     let records = encoded.iter().zip(journal.size()..);
@@ -111,7 +111,7 @@ pub(super) fn put(derived: &mut Derived, journal: &mut Journal, entries: &[Entry
     derived.put(Family::Pieces, pieces)
 }
 
-/// A key as `places` has it: nothing for what is before all keys.
+/// The key in `places`. The sentinel that precedes all keys has the empty key.
 fn place_key(key: Option<&StateKey>) -> &[u8] {
     key.map_or(&[], StateKey::as_bytes)
 }
@@ -122,12 +122,12 @@ fn read_place(key: &[u8], value: &[u8]) -> Result<(Option<StateKey>, Place), Sto
     Ok((key.transpose()?, place))
 }
 
-/// The current entries as the database has them.
+/// Looks up the keys' current journal entries in the store.
 struct Stored<'d> {
     known: Known<'d>,
-    /// All that execution has found, or none where it has not looked.
+    /// The entries that execution has already read. Empty if it read `state` instead.
     read: ReadPlaces,
-    /// For all that a block asks by order; made when it first does.
+    /// The iterator for this block's predecessor lookups, created on first use.
     order: Option<DBRawIterator<'d>>,
 }
 
@@ -139,7 +139,7 @@ impl Places for Stored<'_> {
             return Ok(keys.iter().map(|key| self.read.remove(key)).collect());
         }
         self.known.get_many(Family::Places, keys, |key, value| {
-            // Only keys that have a value are asked for. Taken as new, one would give this node a journal of its own.
+            // Only existing keys are looked up. Treating a missing one as new would make this node's journal diverge.
             let value = required(value, Family::Places, key.as_bytes())?;
             decoded(Family::Places, key.as_bytes(), record::decode_place(value)).map(Some)
         })
@@ -156,7 +156,7 @@ impl Places for Stored<'_> {
             None => self.order.insert(self.known.database.order(family)?),
         };
         order.seek_for_prev(key);
-        // Down to the one that is in memory: what was taken away there is still in the database.
+        // Skip keys that the overlay has deleted but the database still has, down to the overlay's own candidate.
         let beyond = |found: &[u8]| near.is_none_or(|(near, _)| found > near);
         let hidden = |found: &[u8]| self.known.near.is_some_and(|near| near.hides(family, found));
         while order
@@ -175,7 +175,7 @@ impl Places for Stored<'_> {
 }
 
 impl ReadView<'_> {
-    /// An entry of the journal.
+    /// The journal entry at `index`.
     pub(crate) fn entry(&self, index: u64) -> Result<Entry, StoreError> {
         let key = record::index_key(index);
         let bytes = self.get_raw(Family::Journal, &key)?;
@@ -183,7 +183,7 @@ impl ReadView<'_> {
         decoded(Family::Journal, &key, Entry::decode(&bytes))
     }
 
-    /// The encodings of the entries from one index to before another.
+    /// The encoded journal entries with indexes in `from..to`.
     pub(crate) fn entries(&self, from: u64, to: u64) -> Result<Vec<Vec<u8>>, StoreError> {
         let mut records = self.scan_family(Family::Journal, ReadOptions::default())?;
         records.seek(record::index_key(from));
@@ -200,7 +200,7 @@ impl ReadView<'_> {
         Ok(entries)
     }
 
-    /// Number of entries.
+    /// The number of journal entries.
     pub(crate) fn journal_size(&self) -> Result<u64, StoreError> {
         let mut records = self.scan_family(Family::Journal, ReadOptions::default())?;
         records.seek_to_last();
@@ -211,7 +211,7 @@ impl ReadView<'_> {
         Ok(decoded(Family::Journal, key, record::decode_index(key))?.saturating_add(1))
     }
 
-    /// All pieces.
+    /// The records of all subtrees of the journal, in order.
     pub(crate) fn pieces(&self) -> Result<Vec<Piece>, StoreError> {
         read_pieces(self.iterate(Family::Pieces, ReadOptions::default())?)
     }
@@ -233,12 +233,12 @@ impl ReadView<'_> {
         Ok(Some(version.height))
     }
 
-    /// Where an entry is missing that a block must have appended.
+    /// The error for a journal entry that the block at `height` should have appended, but that is missing.
     pub(crate) fn no_entry(&self, height: Height) -> StoreError {
         damaged(Family::Journal, &record::height_key(height), RecordDamage::Dangling)
     }
 
-    /// The current entry of the last key that is not above `key`.
+    /// The current journal entry of the greatest key that is at most `key`.
     pub(crate) fn place(&self, key: &[u8]) -> Result<Place, StoreError> {
         let mut records = self.iterate(Family::Places, ReadOptions::default())?;
         records.seek_for_prev(key);

@@ -1,37 +1,37 @@
-//! Keeps what the database says of itself to whoever watches the node: what it holds, and whether it keeps up.
+//! RocksDB statistics for monitoring: sizes, compaction backlog and write stalls.
 //!
-//! Invariant: asking reads counters that RocksDB keeps anyway, and no data. What it does not tell is 0.
+//! They come from RocksDB's properties, without reading any data. A property that it does not report counts as 0.
 
 use super::Store;
 use super::error::StoreError;
 use super::record::Family;
 
-/// What a store holds and how it gets on with its work, over all families.
+/// Size and write-stall statistics of a store, over all column families.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// Bytes of the tables in use.
+    /// The size of the live SST files, in bytes.
     pub tables: u64,
-    /// Bytes of the files with large values.
+    /// The size of the live blob files, which hold large values, in bytes.
     pub blobs: u64,
-    /// Bytes of what is not yet in a table.
+    /// The size of the memtables, in bytes.
     pub buffers: u64,
-    /// Bytes of blocks of tables that are kept in memory.
+    /// The memory used by the block cache, in bytes.
     pub cache: u64,
-    /// Bytes that are yet to be merged until every level has its size.
+    /// The estimated compaction backlog, in bytes.
     pub unmerged: u64,
-    /// Whether writes are stopped until that is less.
+    /// Whether RocksDB has stopped accepting writes (a write stall).
     pub stopped: bool,
-    /// Bytes a second to which writes are slowed down; 0 where they are not.
+    /// The rate to which writes are throttled, in bytes per second, or 0 if they are not.
     pub slowed_to: u64,
-    /// Errors in the background since the store was opened.
+    /// The number of background errors since the store was opened.
     pub errors: u64,
 }
 
 impl Store {
-    /// What the database holds now, and how it gets on.
+    /// Returns the current statistics.
     ///
     /// # Errors
-    /// Where it does not answer.
+    /// If a RocksDB property cannot be read.
     pub fn load_now(&self) -> Result<Load, StoreError> {
         let database = &self.0.database;
         let sum = |property: &str| {
@@ -40,7 +40,7 @@ impl Store {
                 Ok::<_, StoreError>(sum.saturating_add(database.number(family, property)?))
             })
         };
-        // Of the whole database, or of the cache that all families share: the same whichever is asked.
+        // These describe the whole database or the shared cache, so any column family gives the same value.
         let any = |property: &str| database.number(Family::Meta, property);
         let (stopped, errors) = self.stopped_and_failed()?;
         Ok(Load {
@@ -55,17 +55,17 @@ impl Store {
         })
     }
 
-    /// Whether the database takes no writes now, and how many writes of its own have failed since it was opened.
+    /// Returns whether writes are stalled, and the number of background errors since the store was opened.
     ///
-    /// Where one of them stops the others it may be for ever: on a full disk RocksDB holds whoever writes until there
-    /// is room again, and says nothing.
+    /// A stall after a background error may never end: on a full disk, RocksDB blocks writers without an error until
+    /// space is freed.
     ///
     /// # Errors
-    /// Where it does not answer.
+    /// If a RocksDB property cannot be read.
     pub fn stopped_and_failed(&self) -> Result<(bool, u64), StoreError> {
         let database = &self.0.database;
         let stopped = database.number_of_all("rocksdb.is-write-stopped")? > 0;
-        // RocksDB counts them nowhere but with its default family.
+        // RocksDB counts background errors only on the default column family.
         Ok((stopped, database.number_of_all("rocksdb.background-errors")?))
     }
 }

@@ -1,8 +1,8 @@
-//! Keeps the log side of the store: blocks and promises, written by one thread, each drain of its queue one batch.
+//! The log side of the store: blocks, certificates and Raft's durable state. One thread writes them, in group commits.
 //!
-//! Invariants: heights have no gap, each block names the one below it, terms never fall; nothing executed is cut off.
-//! A change that would break one of these poisons the store, as does any write that fails: there is no retry, for
-//! nobody knows what a failed sync has left on the disk. Blocks are checked when they are read.
+//! Heights are consecutive, each block links to the previous one, terms never decrease, and executed blocks are never
+//! truncated. A change that would break this poisons the store. So does a failed write: it is not retried, because the
+//! disk's contents are unknown after a failed fsync. Blocks are checked for corruption when they are read.
 
 use std::collections::BTreeMap;
 
@@ -25,40 +25,40 @@ use crate::codec;
 use crate::limits::{MAX_CERTIFICATE_BYTES, MAX_HEADER_BYTES};
 use crate::rules;
 
-/// One change of the log or of what the node promises.
+/// A change to the log or to Raft's durable state.
 #[derive(Clone, Debug)]
 pub enum LogChange {
-    /// The term that the node takes part in, and its vote there.
+    /// Sets the node's current term and its vote in that term.
     Vote(VoteRecord),
-    /// Cuts off the blocks from this height on.
+    /// Removes the blocks from this height on.
     Truncate {
-        /// The first one to go.
+        /// The first height to remove.
         from: Height,
     },
     /// Appends a block.
     Append(Block),
-    /// Writes a block again where it stands in the chain, for its records are damaged.
+    /// Repairs a corrupt block by overwriting it with a valid copy.
     Restore(Block),
-    /// A height that is known to be committed.
+    /// Records a height that is known to be committed.
     CommitHint(Height),
-    /// Keeps a certificate beside the block that it certifies.
+    /// Stores a commit certificate under the height that it certifies.
     Certify(Certificate),
-    /// What was seen of a peer's promises.
+    /// Records a peer's watermark, which lets the peer detect lost writes when it restarts.
     Remember {
         /// The peer.
         peer: Slot,
-        /// The highest of each.
+        /// The highest values seen from that peer.
         promise: PromiseRecord,
     },
-    /// The number of the last start that is claimed.
+    /// Sets the node's start counter.
     Start(u64),
-    /// The block that a node which forgot what it promised has still to get; `None` when it has it.
+    /// Sets the block that the node must reach to finish amnesia recovery. `None` ends the recovery.
     Recover(Option<BlockId>),
-    /// What the node signs for a certificate, before the signature leaves.
+    /// Records a block that the node signs for a certificate. Must be durable before the signature is sent.
     Signed(SignedRecord),
 }
 
-/// Puts the records of a block into a batch.
+/// Adds a block's header and body to `batch`.
 pub(super) fn put_block(database: &Database, batch: &mut WriteBatch, block: &Block) -> Result<(), StoreError> {
     let key = height_key(block.header().height);
     batch.put_cf(database.family(Family::Bodies)?, key, block.body_bytes());
@@ -77,7 +77,7 @@ pub(super) fn put_header(database: &Database, batch: &mut WriteBatch, block: &Bl
     Ok(())
 }
 
-/// Which block's header is stored at a height.
+/// The id of the block whose header is stored at `height`.
 pub(super) fn read_id(database: &Database, height: Height) -> Result<BlockId, StoreError> {
     let bytes = database.get(Family::Headers, &height_key(height));
     let bytes = bytes.map_err(|error| unreadable(height, error))?;
@@ -100,7 +100,7 @@ fn id_of(header: &Header, hash: Hash) -> BlockId {
     }
 }
 
-/// Reads a header's record: the header must have the hash beside it and the height that it is stored under.
+/// Decodes a header record, and checks the header against the stored hash and against `height`.
 pub(super) fn check_header(height: Height, bytes: &[u8]) -> Result<(HeaderRecord, Header), StoreError> {
     let damaged = |damage| StoreError::DamagedBlock { height, damage };
     let record = decode_header_record(bytes).map_err(|error| damaged(BlockDamage::Record(error)))?;
@@ -116,10 +116,10 @@ pub(super) fn check_header(height: Height, bytes: &[u8]) -> Result<(HeaderRecord
 }
 
 impl Store {
-    /// Writes changes in one piece, in order. With `sync` they are on the disk when this returns.
+    /// Applies `changes` in order, as one atomic batch. If `sync` is set, they are fsynced before this returns.
     ///
     /// # Errors
-    /// Any error poisons the store: the process should say so and exit.
+    /// Any error poisons the store. The process should report it and exit.
     pub fn write_log(&self, changes: &[LogChange], sync: bool) -> Result<(), StoreError> {
         self.check_writable()?;
         self.write_changes(changes, sync).map_err(|error| self.poison(error))
@@ -128,7 +128,7 @@ impl Store {
     fn write_changes(&self, changes: &[LogChange], sync: bool) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         let mut tip = self.tip();
-        // Hashes of blocks of this batch, for a truncation that comes after them.
+        // The blocks appended in this batch, which a later truncation in the same batch cannot read from the database.
         let mut fresh: BTreeMap<Height, BlockId> = BTreeMap::new();
         let mut named = Named::new();
         for change in changes {
@@ -176,7 +176,7 @@ impl Store {
         Ok(())
     }
 
-    /// Cuts off the blocks from `from` on, and gives the tip that is left.
+    /// Adds the removal of the blocks from `from` on to `batch`, and returns the new tip.
     fn truncate(
         &self,
         batch: &mut WriteBatch,
@@ -208,10 +208,12 @@ impl Store {
         self.position().tip
     }
 
-    /// The block at a height, checked, also against the one above it: `None` above the tip.
+    /// Reads the block at `height`, and checks its integrity and that the next header links to it. Returns `None` above
+    /// the tip.
     ///
     /// # Errors
-    /// Where it is damaged or missing, or the block above does not follow on it: one of the two is left from before.
+    /// If the block is corrupt or missing, or the next header does not link to it, which means that one of the two is
+    /// stale.
     pub fn block(&self, height: Height) -> Result<Option<Block>, StoreError> {
         let Some(block) = self.read_block(height)? else {
             return Ok(None);
@@ -219,21 +221,21 @@ impl Store {
         let above = height.next();
         let follows = match self.read_header(above) {
             Ok(Some((_, header))) => header.previous == block.hash(),
-            // Nothing is above it, or that is damaged, which is for its own reader to say.
+            // There is no next header, or it is corrupt, which is reported when that block is read.
             Ok(None) | Err(_) => true,
         };
         if follows {
             return Ok(Some(block));
         }
         if self.block_id(height)? != Some(block.id()) {
-            // Both were replaced in between.
+            // Both blocks were replaced between the two reads.
             return self.block(height);
         }
         let (height, damage) = (above, BlockDamage::Chain);
         Err(StoreError::DamagedBlock { height, damage })
     }
 
-    /// The block at a height, checked by itself.
+    /// Reads the block at `height` and checks its integrity, but not the link from the next block.
     pub(super) fn read_block(&self, height: Height) -> Result<Option<Block>, StoreError> {
         let Some((record, _)) = self.read_header(height)? else {
             return Ok(None);
@@ -247,31 +249,31 @@ impl Store {
         block.map(Some).map_err(|error| damaged(BlockDamage::Block(error)))
     }
 
-    /// The header at a height: `None` above the tip.
+    /// Reads the header at `height`. Returns `None` above the tip.
     ///
     /// # Errors
-    /// Where it is damaged or missing.
+    /// If the header is corrupt or missing.
     pub fn header(&self, height: Height) -> Result<Option<Header>, StoreError> {
         Ok(self.read_header(height)?.map(|(_, header)| header))
     }
 
-    /// Which block stands at a height: `None` above the tip.
+    /// The id of the block at `height`, or `None` above the tip.
     ///
     /// # Errors
-    /// Where its header is damaged or missing.
+    /// If its header is corrupt or missing.
     pub fn block_id(&self, height: Height) -> Result<Option<BlockId>, StoreError> {
         let header = self.read_header(height)?;
         Ok(header.map(|(record, header)| id_of(&header, record.hash)))
     }
 
-    /// The header at a height as it is stored.
+    /// The stored record of the header at `height`, with its hash and signature.
     pub(crate) fn header_record(&self, height: Height) -> Result<HeaderRecord, StoreError> {
         let (record, _) = self.read_header(height)?.ok_or_else(|| missing(height))?;
         Ok(record)
     }
 
     fn read_header(&self, height: Height) -> Result<Option<(HeaderRecord, Header)>, StoreError> {
-        let tip = self.tip().height; // before the look: a block that comes meanwhile is not missing
+        let tip = self.tip().height; // read first, so that a concurrently appended block is not reported missing
         let bytes = self.0.database.get(Family::Headers, &height_key(height));
         match bytes.map_err(|error| unreadable(height, error))? {
             Some(bytes) => check_header(height, &bytes).map(Some),
@@ -280,11 +282,11 @@ impl Store {
         }
     }
 
-    /// Blocks from `first` to `last` as far as the tip, and the one below them, for sending: as many as fit into
-    /// `max_bytes`, but at least one.
+    /// Reads the blocks from `first` to `last` or the tip, for replication: as many as fit in `max_bytes`, but at least
+    /// one. Also returns the id of the block before `first`.
     ///
     /// # Errors
-    /// Where one is damaged or missing, or does not follow on the one below it.
+    /// If a block is corrupt or missing, or does not link to the previous one.
     pub fn blocks(
         &self,
         first: Height,
@@ -317,13 +319,14 @@ impl Store {
         Ok((previous, blocks))
     }
 
-    /// Each term of the chain with its first height, in order. Terms never fall, so this looks at few headers.
+    /// Each term of the chain with its first height, in order. Terms never decrease, so a binary search reads few
+    /// headers.
     ///
     /// # Errors
-    /// Where the database fails.
+    /// If the database fails.
     pub fn terms(&self) -> Result<Vec<(Term, Height)>, StoreError> {
         let tip = self.tip();
-        // A damaged header is taken for one of the term of the next sound one above it, until it is written back.
+        // Until it is repaired, a corrupt header is assumed to have the term of the next readable one.
         let term_at = |mut height: Height| -> Result<Term, StoreError> {
             loop {
                 match self.header(height) {
@@ -342,10 +345,10 @@ impl Store {
         Ok(terms)
     }
 
-    /// The certificate of the block at a height, where one is kept.
+    /// The stored certificate of the block at `height`, if there is one.
     ///
     /// # Errors
-    /// Where it is damaged.
+    /// If the record is corrupt.
     pub fn certificate(&self, height: Height) -> Result<Option<Certificate>, StoreError> {
         let key = height_key(height);
         let bytes = self.0.database.get(Family::Certificates, &key)?;
@@ -354,10 +357,10 @@ impl Store {
             .transpose()
     }
 
-    /// The newest certificate that is kept.
+    /// The stored certificate with the greatest height.
     ///
     /// # Errors
-    /// Where it is damaged.
+    /// If the record is corrupt.
     pub fn newest_certificate(&self) -> Result<Option<Certificate>, StoreError> {
         let mut records = self.0.database.iterate(Family::Certificates)?;
         records.seek_to_last();
@@ -369,37 +372,37 @@ impl Store {
         last.map_or(Ok(None), |height| self.certificate(height))
     }
 
-    /// The term that the node takes part in, and its vote there.
+    /// The node's current term and its vote in that term.
     ///
     /// # Errors
-    /// Where the record is damaged.
+    /// If the record is corrupt.
     pub fn vote(&self) -> Result<VoteRecord, StoreError> {
         let vote = read_meta(&self.0.database, meta::VOTE, |bytes| codec::decode(bytes, 32))?;
         Ok(vote.unwrap_or_default())
     }
 
-    /// The highest height that was noted as committed.
+    /// The last height recorded as committed. The true commit height may be greater.
     ///
     /// # Errors
-    /// Where the record is damaged.
+    /// If the record is corrupt.
     pub fn commit_hint(&self) -> Result<Height, StoreError> {
         let hint = read_meta(&self.0.database, meta::COMMIT, decode_height_key)?;
         Ok(hint.unwrap_or_default())
     }
 
-    /// The number of the last start that is claimed.
+    /// The node's start counter, or 0 if none is recorded.
     ///
     /// # Errors
-    /// Where the record is damaged.
+    /// If the record is corrupt.
     pub fn starts(&self) -> Result<u64, StoreError> {
         let start = read_meta(&self.0.database, meta::START, decode_height_key)?;
         Ok(start.map_or(0, Height::get))
     }
 
-    /// The block that a recovery had still to get, where it did not end.
+    /// The block that an unfinished amnesia recovery must reach, if one is in progress.
     ///
     /// # Errors
-    /// Where the record is damaged.
+    /// If the record is corrupt.
     pub fn recovering(&self) -> Result<Option<BlockId>, StoreError> {
         read_meta(&self.0.database, meta::RECOVER, |bytes| codec::decode(bytes, 64))
     }
@@ -407,15 +410,15 @@ impl Store {
     /// The last block that the node signed for a certificate.
     ///
     /// # Errors
-    /// Where the record is damaged.
+    /// If the record is corrupt.
     pub fn signed(&self) -> Result<Option<SignedRecord>, StoreError> {
         read_meta(&self.0.database, meta::SIGNED, |bytes| codec::decode(bytes, 96))
     }
 
-    /// What is remembered of peers' promises, by slot.
+    /// The recorded watermarks of peers, by slot.
     ///
     /// # Errors
-    /// Where a record is damaged.
+    /// If a record is corrupt.
     pub fn promises(&self) -> Result<BTreeMap<Slot, PromiseRecord>, StoreError> {
         let mut promises = BTreeMap::new();
         let mut records = self.0.database.iterate(Family::Meta)?;
@@ -430,18 +433,19 @@ impl Store {
         Ok(promises)
     }
 
-    /// The Merkle frontier over blocks 0 up to the tip, as [`rules::ChainTip::restore`] takes it.
+    /// The Merkle frontier over blocks 0 to the tip, as needed by [`rules::ChainTip::restore`].
     ///
     /// # Errors
-    /// Where a header or the stored frontier is damaged.
+    /// If a header or the stored frontier is corrupt.
     pub fn frontier(&self) -> Result<Frontier, StoreError> {
         self.frontier_to(self.tip().height)
     }
 
-    /// The Merkle frontier over the hashes of blocks 0 up to `last`; quick from the executed height on.
+    /// The Merkle frontier over the hashes of blocks 0 to `last`. If `last` is at or above the executed height, this
+    /// extends the stored frontier; otherwise it reads every header up to `last`.
     ///
     /// # Errors
-    /// Where a header or the stored frontier is damaged.
+    /// If a header or the stored frontier is corrupt.
     pub fn frontier_to(&self, last: Height) -> Result<Frontier, StoreError> {
         let stored = read_meta(&self.0.database, meta::FRONTIER, record::decode_frontier)?;
         let mut frontier = stored
@@ -470,7 +474,8 @@ pub(super) fn check_next(block: &Block, tip: BlockId) -> Result<(), StoreError> 
     Ok(())
 }
 
-/// First height above `first` with a greater term than `term`; the tip has one. Gallops, then halves.
+/// The first height above `first` whose term is greater than `term`, by galloping and then binary search. The tip's
+/// term must be greater than `term`.
 fn next_term(
     term: Term,
     first: Height,

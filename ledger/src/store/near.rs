@@ -1,8 +1,8 @@
-//! Keeps the records that a verifier's execution reads again in memory, until there are too many: most of them are
-//! overwritten or forgotten soon, and none of them outlives the verification.
+//! The verifier's in-memory write-back overlay for records that execution reads back. Most of them are soon overwritten
+//! or deleted, so they are written to the database only when the overlay is full or progress is saved.
 //!
-//! Invariants: what is here hides what the database has under the same key. It goes down as a whole and in order of
-//! keys, the progress last: a store in which only a part has arrived has no [`meta::LATTICE`], so nobody takes it up.
+//! A record in the overlay shadows the database's record with the same key. The overlay is flushed as a whole, in key
+//! order, progress marker last. An interrupted flush leaves no [`meta::LATTICE`], so that store is never resumed.
 
 mod family;
 mod key;
@@ -17,29 +17,29 @@ use super::database::{Database, Durability};
 use super::error::StoreError;
 use super::record::{Family, meta};
 
-/// Bytes that may wait here, with what memory takes for each record.
+/// The size at which the overlay is flushed, in bytes, including per-record overhead.
 const ROOM: usize = 512 * 1024 * 1024;
-/// What a record takes beside its bytes.
+/// The estimated memory overhead of a record, in bytes.
 const EACH: usize = 80;
-/// Bytes that go down in one piece.
+/// The size of a write batch during a flush, in bytes.
 const PIECE: usize = 4 * 1024 * 1024;
 
-/// None where the record was taken away.
+/// A record's value, or `None` for a tombstone.
 type Value = Option<Box<[u8]>>;
 
-/// Records that wait.
+/// Derived records that have not been written to the database yet.
 #[derive(Debug, Default)]
 pub(super) struct Near {
     families: BTreeMap<Family, Waiting>,
     bytes: usize,
-    /// What was forgotten of a family: from one key to before another. Nothing comes there any more.
+    /// Half-open key ranges to delete from the database at the next flush. Nothing is written to them again.
     forgotten: Vec<(Family, [Box<[u8]>; 2])>,
-    /// Whether the database has records that were derived.
+    /// Whether the database holds any derived records.
     beneath: bool,
 }
 
 impl Near {
-    /// Above a database that has such records or not.
+    /// Creates an empty overlay. `beneath` says whether the database already holds derived records.
     pub(super) fn new(beneath: bool) -> Self {
         Self {
             beneath,
@@ -47,7 +47,7 @@ impl Near {
         }
     }
 
-    /// Whether the database has nothing of what was derived.
+    /// Whether the overlay holds all derived records, because the database has none.
     pub(super) fn is_all(&self) -> bool {
         !self.beneath
     }
@@ -56,7 +56,7 @@ impl Near {
         self.bytes >= ROOM
     }
 
-    /// Puts records, takes away those without a value.
+    /// Writes records. A value of `None` deletes the key.
     pub(super) fn put<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &mut self,
         family: Family,
@@ -76,7 +76,7 @@ impl Near {
         }
     }
 
-    /// Forgets all from one key to before another, where nothing is asked for nor put any more.
+    /// Deletes the keys in `from..to`. The caller must not read or write that range again.
     pub(super) fn remove(&mut self, family: Family, from: &[u8], to: &[u8]) {
         if self.beneath {
             self.forgotten.push((family, [from.into(), to.into()]));
@@ -88,7 +88,7 @@ impl Near {
         }
     }
 
-    /// What is known here of a key: `None` where the database has to say it.
+    /// Looks up a key. Returns `Some(None)` if it is known to be absent, and `None` if the database must be consulted.
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Option<Option<&[u8]>> {
         match self.families.get(&family).and_then(|waiting| waiting.get(key)) {
             Some(value) => Some(value.as_deref()),
@@ -96,27 +96,27 @@ impl Near {
         }
     }
 
-    /// The last record below a key that is here, in a family that lies in order.
+    /// The overlay's last live record below `key`. Always `None` for a column family that is kept in a hash map.
     pub(super) fn below(&self, family: Family, key: &[u8]) -> Option<(&[u8], &[u8])> {
         self.families.get(&family)?.below(key)
     }
 
-    /// Whether a record is here, or was taken away here: what the database has of it is old.
+    /// Whether the overlay has a value or tombstone for `key`, which makes the database's record stale.
     pub(super) fn hides(&self, family: Family, key: &[u8]) -> bool {
         let waiting = self.families.get(&family);
         waiting.is_some_and(|waiting| waiting.get(key).is_some())
     }
 
-    /// All records of a family in order of keys; none where the database has some as well.
+    /// All records of a column family in key order, or `None` if the database may hold some too.
     pub(super) fn records(&self, family: Family) -> Option<impl Iterator<Item = (&[u8], &[u8])>> {
         let waiting = self.families.get(&family).into_iter().flat_map(Waiting::sorted);
         let records = waiting.filter_map(|(key, value)| Some((key, value.as_deref()?)));
         (!self.beneath).then_some(records)
     }
 
-    /// Brings all of it down into the database.
+    /// Writes all records to the database and empties the overlay.
     pub(super) fn settle(&mut self, database: &Database) -> Result<(), StoreError> {
-        // Every block leaves some: without it there is nothing.
+        // Every block writes to `meta`, so without such records the overlay is empty.
         let Some(progress) = self.families.remove(&Family::Meta) else {
             return Ok(());
         };
@@ -143,7 +143,7 @@ impl Near {
     }
 }
 
-/// About what a record takes.
+/// The approximate memory used by a record, in bytes.
 fn size(key: &[u8], value: &Value) -> usize {
     let value = value.as_ref().map_or(0, |value| value.len());
     key.len().saturating_add(value).saturating_add(EACH)

@@ -1,7 +1,7 @@
-//! Keeps how RocksDB is tuned, each setting with its reason.
+//! RocksDB tuning, with the reason for each setting.
 //!
-//! Invariants: `atomic_flush` stays on, for derived families are written without the WAL and must be flushed together
-//! with the height that they belong to; nothing here changes what is stored, only what storing it costs.
+//! `atomic_flush` must stay on: derived column families bypass the WAL, and must be flushed together with the executed
+//! height. The other settings affect cost, not the stored records.
 
 use std::path::Path;
 
@@ -17,22 +17,24 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * 1024;
 /// The largest memtable of one family. Its Bloom filter is allocated up front, in proportion to this size.
 const MAX_MEMTABLE: usize = 1024 * MIB;
-/// In percent of the oldest table; more would overflow in RocksDB, which multiplies by bytes.
+/// A size amplification limit, in percent, that is never reached. A larger one would overflow when RocksDB multiplies
+/// it by a size in bytes.
 const NEVER_TOO_LARGE: i32 = 1_000_000;
 
-/// What an operator may set.
+/// The store settings that an operator can tune.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreOptions {
-    /// Memory for blocks of tables, bytes. The filters of the state take about 3 bytes for each key beside it.
+    /// The size of the block cache, in bytes. The state's Bloom filters take about 3 more bytes per key, outside the
+    /// cache.
     pub block_cache: usize,
-    /// Memory for what is not yet in a table, bytes, over all families.
+    /// The total size of the memtables of all column families, in bytes.
     pub write_buffers: usize,
-    /// When the write-ahead log reaches this many bytes, all families are flushed: bounds the replay after a crash.
+    /// The WAL size, in bytes, at which all column families are flushed. It bounds the replay after a crash.
     pub max_wal: u64,
-    /// Most files that are kept open. The store never uses more than a quarter of the process's limit.
+    /// The maximum number of open files. The store never uses more than a quarter of the process's limit.
     pub max_open_files: i32,
-    /// So many tables of one kind may lie beside each other before they are merged. With more of them, what they hold
-    /// is written again less often, and each scan looks through more; filters keep them out of the way of single reads.
+    /// The number of level-0 tables of a column family that triggers a compaction. A higher value reduces write
+    /// amplification but slows scans. Bloom filters keep point reads fast.
     pub merge_at: i32,
 }
 
@@ -48,23 +50,23 @@ impl Default for StoreOptions {
     }
 }
 
-/// Options of the whole database. Its text log goes to `log_dir` where that is given.
+/// The database-wide options. RocksDB's info log goes to `log_dir`, if given.
 pub(super) fn database(options: &StoreOptions, log_dir: Option<&Path>) -> Options {
     let mut database = Options::default();
     database.set_atomic_flush(true);
-    // After a crash, the log ends at its last whole record: what is torn was never acknowledged. Should the disk lose
-    // what it had acknowledged, nothing here notices: the node opens with a shorter log. A log file that was closed and
-    // is missing, or shorter than MANIFEST says, is an error; of the one in use MANIFEST knows nothing.
+    // After a crash, the WAL ends at its last complete record; a torn write was never acknowledged. If the disk loses
+    // acknowledged writes from the active WAL file, the store opens with a shorter log and does not notice. A closed
+    // WAL file that is missing, or shorter than the MANIFEST says, is an error.
     database.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     database.set_track_and_verify_wals_in_manifest(true);
     database.set_max_total_wal_size(options.max_wal);
     database.set_db_write_buffer_size(options.write_buffers);
     open_files::limit(&mut database, options.max_open_files);
     database.set_max_background_jobs(2);
-    // Linux then reads ahead where the pages before are in memory: a table that is in demand all over comes back in few
-    // large reads, and of one that is seldom read it still fetches single pages.
+    // Let Linux read ahead when the preceding pages are cached. A hot table is then loaded in a few large reads, while
+    // a cold one is still read page by page.
     database.set_advise_random_on_open(false);
-    // Writes back table files evenly instead of in one burst that a synced write would wait for.
+    // Sync table files incrementally, so that a WAL fsync never waits behind one large burst.
     database.set_bytes_per_sync(1024 * 1024);
     database.set_keep_log_file_num(4);
     database.set_max_log_file_size(8 * MIB);
@@ -75,7 +77,7 @@ pub(super) fn database(options: &StoreOptions, log_dir: Option<&Path>) -> Option
     database
 }
 
-/// Every family with its options.
+/// The descriptors of all column families, which share one block cache.
 pub(super) fn families(options: &StoreOptions) -> Vec<ColumnFamilyDescriptor> {
     let cache = Cache::new_lru_cache(options.block_cache);
     let describe = |family: Family| ColumnFamilyDescriptor::new(family.name(), self::family(family, options, &cache));
@@ -87,7 +89,7 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
     let mut table = table(family, cache);
     // An automatic compaction that meets a damaged table stops all writes. `compactor` checks the tables first.
     settings.set_disable_auto_compactions(is_log(family));
-    // `db_write_buffer_size` decides when to flush; no single family does so much earlier.
+    // Leave it to `db_write_buffer_size` to trigger flushes, so that no single family flushes much earlier.
     settings.set_write_buffer_size(options.write_buffers.min(MAX_MEMTABLE));
     // Each family allocates memory in blocks, and a block counts in full from its first record. With the default size,
     // the twelve first blocks alone would exceed a small budget, and every write would cause a flush.
@@ -99,10 +101,11 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
     match family {
         Family::State => {
             ask_filters_first(&mut settings, &mut table);
-            // Each value would be packed by itself: that gains little on small ones, and costs a quarter of a flush.
-            // Large texts pay for it with their room here; the log has them packed.
+            // Blobs are compressed one by one, which gains little on small values and takes a quarter of a flush's
+            // time. Large compressible values take more space as a result, but are still compressed in the log.
             blobs(&mut settings, 128, DBCompressionType::None, cache);
-            // Merges empty the oldest quarter of the files, while `reclaim` finds that worth it.
+            // While blob garbage collection is enabled, compactions relocate values out of the oldest quarter of the
+            // files.
             settings.set_blob_gc_age_cutoff(0.25);
         }
         Family::Transactions | Family::Recent | Family::Places => ask_filters_first(&mut settings, &mut table),
@@ -115,7 +118,7 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
         | Family::Journal
         | Family::Pieces => {}
     }
-    // Ids are random bytes.
+    // Ids are random, so they do not compress.
     if matches!(family, Family::Transactions | Family::Recent) {
         settings.set_compression_type(DBCompressionType::None);
     }
@@ -129,23 +132,23 @@ pub(super) const fn is_log(family: Family) -> bool {
     matches!(family, Family::Headers | Family::Bodies | Family::Journal)
 }
 
-/// How a table is laid out, and what of it stays in memory.
+/// The table format and caching options of a column family.
 fn table(family: Family, cache: &Cache) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_format_version(6);
     if !is_log(family) {
-        // In pieces. Whole, the index or filter of a merged table is larger than a shard of the cache, never stays
-        // there, and is read again for every look.
+        // Partition the index. An unpartitioned index or filter of a large table exceeds a cache shard, so it would
+        // never stay cached and be read again for every lookup.
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     }
     if matches!(family, Family::State | Family::Places) {
-        // Each key that is read asks the filter of every table, and finding a piece of it in the cache would take many
-        // times as long as asking. So these stay whole, beside the cache: 10 bits for each record.
+        // Every read probes the filter of every table, and a cache lookup would cost many times more than the probe. So
+        // these filters stay unpartitioned and outside the cache, at 10 bits per record.
         table.set_cache_index_and_filter_blocks(false);
-        // A whole block is unpacked for a single record.
+        // Use small blocks, because reading one record decompresses a whole block.
         table.set_block_size(2 * KIB);
-        // Small blocks make a large index: its keys share their beginnings, so that it stays in the cache.
+        // Small blocks make the index large. Prefix compression lets it fit in the cache.
         table.set_index_block_restart_interval(8);
         table.set_metadata_block_size(16 * KIB);
     } else {
@@ -153,34 +156,34 @@ fn table(family: Family, cache: &Cache) -> BlockBasedOptions {
         table.set_partition_filters(!is_log(family));
         table.set_block_size(8 * KIB);
     }
-    // Every block, or every reader, asks the young tables of these.
+    // Every executed block or client read probes the level-0 tables of these families.
     let is_hot = matches!(family, Family::State | Family::Recent | Family::Places);
     table.set_pin_l0_filter_and_index_blocks_in_cache(is_hot);
     table
 }
 
-/// When tables are merged, and which.
+/// Sets the compaction style and triggers.
 fn merges(settings: &mut Options, family: Family, merge_at: i32) {
     let merge_at = match family {
-        // Nobody scans these.
+        // These are never scanned, so more tables cost little.
         Family::Transactions | Family::Recent => merge_at.saturating_mul(2),
-        // For each new key, the one below it is looked for in all tables.
+        // Every new key needs a predecessor lookup in all tables, so keep them few.
         Family::Places => merge_at / 2,
         _ => merge_at,
     };
     settings.set_level_zero_file_num_compaction_trigger(merge_at);
-    // Writes are held back only long after a merge was due: RocksDB's own numbers, or more where more may be there.
+    // Stall writes only long after a compaction was due: at RocksDB's defaults, or later if the trigger is high.
     settings.set_level_zero_slowdown_writes_trigger(merge_at.saturating_mul(2).max(20));
     settings.set_level_zero_stop_writes_trigger(merge_at.saturating_mul(3).max(36));
-    // Merging many runs at once rewrites each record less often than levels do.
+    // Universal compaction has less write amplification than levelled compaction.
     if matches!(
         family,
         Family::State | Family::Transactions | Family::Recent | Family::History | Family::Places
     ) {
         settings.set_compaction_style(DBCompactionStyle::Universal);
     }
-    // Merging all tables frees what was overwritten. Of these nothing is; what `recent` forgets goes with any merge.
-    // So only tables of like size are merged, and none for its age.
+    // A full compaction frees overwritten records, but these families overwrite none, and any compaction drops expired
+    // `recent` entries. So merge only tables of similar size, and never because of their age.
     if matches!(family, Family::Transactions | Family::Recent | Family::History) {
         let mut merging = UniversalCompactOptions::default();
         merging.set_max_size_amplification_percent(NEVER_TOO_LARGE);
@@ -190,15 +193,15 @@ fn merges(settings: &mut Options, family: Family, merge_at: i32) {
     }
 }
 
-/// For what is mostly asked for in vain: a new key, an id that was never seen. In memory as in tables.
+/// Enables Bloom filters in memtables and tables, for families where most lookups miss (new keys, unseen ids).
 fn ask_filters_first(settings: &mut Options, table: &mut BlockBasedOptions) {
     table.set_bloom_filter(10.0, false);
     settings.set_memtable_whole_key_filtering(true);
-    // A transaction takes about 700 bytes of memory over all families: so about 11 bits for each key.
+    // A transaction takes about 700 bytes of memtable over all families, so this gives about 11 bits per key.
     settings.set_memtable_prefix_bloom_ratio(0.002);
 }
 
-/// Puts values of `from` bytes and more aside, once: compaction then moves only their addresses.
+/// Stores values of at least `from` bytes in blob files, so that compaction moves only references to them.
 fn blobs(settings: &mut Options, from: u64, packed: DBCompressionType, cache: &Cache) {
     settings.set_enable_blob_files(true);
     settings.set_min_blob_size(from);

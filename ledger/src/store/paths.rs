@@ -1,8 +1,7 @@
-//! Keeps what shows that a block stands below a certified header: the Merkle tree under `chain_root`, and the search
-//! for certificates.
+//! Merkle paths from a block to a later header's `chain_root`, and lookup of certified heights.
 //!
-//! Invariants: only executed blocks are in the tree, so nothing of it is ever taken back; it is memory alone, 32 bytes
-//! for each 1,024 blocks, read from the headers when it is first asked for. Leaves what a path proves to `receipt`.
+//! The roots of complete subtrees are computed from the headers on first use and cached in memory, at 32 bytes per
+//! 1,024 blocks. Only executed blocks are cached, so a truncation never invalidates the cache.
 
 use std::sync::PoisonError;
 
@@ -17,29 +16,29 @@ use super::record::{Family, decode_header_record, decode_height_key, height_key}
 use super::{Store, decoded, log};
 use crate::rules;
 
-/// Blocks in a piece of the tree. A power of two: the roots of whole pieces are nodes of the tree, and the tree above
-/// them has the shape of one whose leaves they are.
+/// The number of blocks in a cached subtree. It is a power of two, so the subtree roots are nodes of the full tree and
+/// can serve as the leaves of its upper part.
 const PIECE: u64 = 1024;
 
-/// The roots of the whole pieces, from block 0 on.
+/// The roots of the complete subtrees, from block 0 on.
 #[derive(Default)]
 pub(super) struct Pieces(Vec<Hash>);
 
 impl Store {
-    /// The path from the block at `height` to the `chain_root` of the one at `below`, which is executed. Empty where it
-    /// is not below that one.
+    /// The Merkle path from the block at `height` to the `chain_root` of the executed block at `below`. Empty unless
+    /// `height < below`.
     ///
     /// # Errors
-    /// Where a header is damaged.
+    /// If a header is corrupt.
     pub(crate) fn chain_path(&self, height: Height, below: Height) -> Result<Vec<Hash>, StoreError> {
         self.branch_path(height, below, &[])
     }
 
-    /// The path from the block at `height` to the `chain_root` of a header in another chain, which parts from this one
-    /// at `fork` and has the blocks `others` from there on.
+    /// The Merkle path from the block at `height` to the `chain_root` of a header on a fork. That chain shares the
+    /// blocks below `fork` with this one, and continues with the block hashes `others`.
     ///
     /// # Errors
-    /// Where a header is damaged.
+    /// If a header is corrupt.
     pub(crate) fn branch_path(&self, height: Height, fork: Height, others: &[Hash]) -> Result<Vec<Hash>, StoreError> {
         let executed = fork.min(self.position().executed);
         let (mut pieces, mut rest) = self.pieces(executed)?;
@@ -56,10 +55,10 @@ impl Store {
         Ok(parts.into_iter().flatten().flat_map(|proof| proof.path).collect())
     }
 
-    /// The frontier over the blocks below `height`, which is executed.
+    /// The Merkle frontier over the blocks below `height`, which must be executed.
     ///
     /// # Errors
-    /// Where a header is damaged.
+    /// If a header is corrupt.
     pub(crate) fn frontier_below(&self, height: Height) -> Result<Frontier, StoreError> {
         let (pieces, rest) = self.pieces(height)?;
         let peaks = [pieces, rest].into_iter().flat_map(|leaves| {
@@ -70,29 +69,29 @@ impl Store {
         Ok(Frontier::from_peaks(height.get(), peaks.collect()).unwrap_or_default())
     }
 
-    /// The first height from `first` on that has a certificate.
+    /// The first height at or above `first` that has a certificate.
     ///
     /// # Errors
-    /// Where the database fails.
+    /// If the database fails.
     pub(crate) fn certified_from(&self, first: Height) -> Result<Option<Height>, StoreError> {
         let mut records = self.0.database.iterate(Family::Certificates)?;
         records.seek(height_key(first));
         certified_at(&records)
     }
 
-    /// The last height up to `last` that has a certificate.
+    /// The last height at or below `last` that has a certificate.
     ///
     /// # Errors
-    /// Where the database fails.
+    /// If the database fails.
     pub(crate) fn certified_to(&self, last: Height) -> Result<Option<Height>, StoreError> {
         let mut records = self.0.database.iterate(Family::Certificates)?;
         records.seek_for_prev(height_key(last));
         certified_at(&records)
     }
 
-    /// The blocks below `height`: the roots of whole pieces, and the leaves that are left.
+    /// For the blocks below `height`, returns the roots of the complete subtrees and the remaining leaves.
     fn pieces(&self, height: Height) -> Result<(Vec<Hash>, Vec<Hash>), StoreError> {
-        debug_assert!(height <= self.position().executed, "what is executed stays");
+        debug_assert!(height <= self.position().executed, "only executed blocks may be cached");
         let whole = height.get().div_euclid(PIECE);
         let mut known = self.0.pieces.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = u64::try_from(known.0.len()).unwrap_or(u64::MAX);
@@ -119,7 +118,8 @@ impl Store {
                 records.status().map_err(|error| failed(Family::Headers, error))?;
                 return Err(log::missing(number));
             };
-            // The hash is not compared with the header beside it: whoever gets a path holds it against a root.
+            // The stored hash is not checked against its header, because the path's recipient verifies it against a
+            // root.
             let record = decode_header_record(record).map_err(|error| StoreError::DamagedBlock {
                 height: number,
                 damage: BlockDamage::Record(error),

@@ -1,9 +1,12 @@
-//! Keeps how old bodies are removed: they are most of what a chain takes.
+//! Pruning of old block bodies, which take most of a chain's space.
 //!
-//! Invariants: headers, membership blocks, results, histories' positions and the index of transactions stay; so do the
-//! bodies whose transactions may still be remembered, of which another node makes its replay memory, those that a crash
-//! may have executed again, and those that no certificate covers. What belongs to a state image stays for as long as
-//! that is offered ([`Offered`]). Leaves how much to keep to the node.
+//! Headers, membership blocks, results, key history entries and the transaction index are never pruned. Whatever height
+//! the node asks for, a body is also kept if:
+//!
+//! - its transactions may be unexpired, so that a syncing peer needs it to rebuild the replay-protection set;
+//! - it might have to be executed again after a crash;
+//! - no certificate covers it; or
+//! - a snapshot that is being served needs it ([`SnapshotPin`]).
 
 use quipu_crypto::id::{Height, TimeMs};
 use rocksdb::WriteBatch;
@@ -15,7 +18,7 @@ use super::{Store, log};
 use crate::block::Block;
 use crate::execute::replay_boundary;
 
-/// A state image that is offered to others.
+/// A guard that protects the blocks needed by a served snapshot from pruning.
 pub(crate) struct Offered<'s> {
     store: &'s Store,
     height: Height,
@@ -31,13 +34,13 @@ impl Drop for Offered<'_> {
 }
 
 impl Store {
-    /// Keeps the blocks that belong to an image of the state after `height`.
+    /// Protects the blocks needed by a snapshot at `height` until the guard is dropped.
     pub(crate) fn offer(&self, height: Height) -> Offered<'_> {
         self.offered().push(height);
         Offered { store: self, height }
     }
 
-    /// The last block with transactions up to `height`: from there on the state is the same.
+    /// The last block with transactions at or below `height`, or block 0. The state is the same from there to `height`.
     pub(crate) fn last_change(&self, mut height: Height) -> Result<Height, StoreError> {
         while let Some(below) = height.previous() {
             if self.header(height)?.is_none_or(|header| header.has_transactions()) {
@@ -48,23 +51,24 @@ impl Store {
         Ok(height)
     }
 
-    /// The first block that is needed to make a node of an image of the state after `height`.
+    /// The first block that a peer needs in order to sync from a snapshot at `height`.
     fn first_needed(&self, height: Height) -> Result<Height, StoreError> {
         let image = self.last_change(height)?;
         let boundary = replay_boundary(self.time_at(image)?);
         let first = self.first_since(TimeMs(boundary.get().saturating_sub(self.longest_memory()?)))?;
-        // Results are judged in pieces between two heights that headers name: the piece with `first` must be whole.
+        // Results are verified in ranges between heights that headers commit to, so keep the whole range containing
+        // `first`.
         let header = self.header(first)?.ok_or_else(|| log::missing(first))?;
         Ok(image.min(first).min(header.executed.height.next()))
     }
 
-    /// Removes the bodies below `below`, as far as they may go; answers with the first height that has its body still.
+    /// Removes the bodies below `below`, except those that must be kept. Returns the first unpruned height.
     ///
     /// # Errors
-    /// Where a table is damaged, or the database fails. A failed write poisons the store.
+    /// If a table is corrupt or the database fails. A failed write poisons the store.
     pub fn prune(&self, below: Height) -> Result<Height, StoreError> {
         let executed = self.view()?.height();
-        // What is executed now is in the tables then: no crash takes it back.
+        // Make the executed height durable, so that a crash cannot require pruned blocks to be executed again.
         self.flush()?;
         let oldest = self.offered().iter().copied().min();
         let needed = self.first_needed(oldest.unwrap_or(executed).min(executed))?;
@@ -75,7 +79,7 @@ impl Store {
         }
         let database = &self.0.database;
         let (first, end) = (height_key(from), height_key(below));
-        // Merging a damaged table would end every write for good.
+        // Compacting a corrupt table would stop all writes permanently, so check first.
         database.check_tables(Family::Bodies, (&first, &end), || true)?;
         let (bodies, mut batch) = (database.family(Family::Bodies)?, WriteBatch::default());
         batch.delete_range_cf(bodies, first, end);
@@ -89,17 +93,17 @@ impl Store {
             at = in_force.previous();
         }
         batch.put_cf(database.family(Family::Meta)?, meta::PRUNED, end);
-        // Whoever reads meanwhile finds the block, or hears that it is not here.
+        // Set this before deleting, so that a concurrent reader gets either the block or `NotHere`.
         self.missing().pruned = below;
         let written = database.write(batch, Durability::Synced);
         written.map_err(|error| self.poison(error))?;
-        // From the first: a stop may have cut off the merge before.
+        // Compact from block 0, because a shutdown may have interrupted the previous compaction.
         database.compact(Family::Bodies, &height_key(Height::ZERO), &end)?;
         Ok(below)
     }
 
-    /// The first block that no certificate covers: without its votes, nothing would show that its leader was elected.
-    /// Where there are no certificates, nobody waits for one.
+    /// The first height that no certificate covers. Such blocks keep their bodies, because only the votes in them prove
+    /// that their leader was elected. Returns `Height::MAX` in a network without certificates.
     fn proven(&self) -> Result<Height, StoreError> {
         let in_force = self
             .header(self.tip().height)?
@@ -113,10 +117,10 @@ impl Store {
         Ok(newest.map_or(Height::ZERO, |newest| newest.height.next()))
     }
 
-    /// The first block that is not older than `time`, the tip where all are. Times never fall.
+    /// The first block whose time is at least `time`, or the tip if all are older. Block times never decrease.
     ///
     /// # Errors
-    /// Where a header is damaged.
+    /// If a header is corrupt.
     pub fn first_since(&self, time: TimeMs) -> Result<Height, StoreError> {
         let (mut older, mut since) = (Height::ZERO, self.tip().height);
         while since.since(older) > 1 {

@@ -1,9 +1,9 @@
-//! Keeps the threads that wait for the disk side by side, when a block names keys from all over a large state.
+//! A thread pool for parallel disk reads, for blocks whose keys are scattered over a large state.
 //!
-//! RocksDB reads one record after the other, so a thread gets no more of them in a second than the disk's latency
-//! allows. Unlike `workers`, these threads are there to wait: their number has nothing to do with that of the cores.
+//! RocksDB reads one record at a time, so disk latency limits a thread's throughput. These threads mostly wait for I/O,
+//! so their number does not depend on the number of cores.
 //!
-//! Invariant: the clock decides only who reads. Answers come in the order of the keys, and so does the first error.
+//! Timing only decides which thread reads. Results are in the order of the keys, and so is the first error.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -11,25 +11,25 @@ use std::time::{Duration, Instant};
 use rayon::prelude::*;
 use rayon::{ThreadPool, ThreadPoolBuilder};
 
-/// Reads that are under way at once.
+/// The number of concurrent reads.
 const THREADS: usize = 4;
-/// The caller reads so many keys itself, to see how long they take.
+/// The number of keys that the caller reads itself, to measure the latency.
 const PROBE: usize = 8;
-/// They are slow from here on. Sharing what is in memory would cost more of the cores than it saves of the time.
+/// The pool is used if the probe takes at least this long. For cached data, it would cost more CPU time than it saves.
 const SLOW: Duration = Duration::from_micros(300);
 
-/// Threads that are made when reads are first slow. Where the system gives none, the caller goes on alone.
+/// A pool that starts when reads are first slow. If its threads cannot be spawned, the caller does all reads.
 #[derive(Debug, Default)]
 pub(super) struct Readers(OnceLock<Option<ThreadPool>>);
 
 impl Readers {
-    /// Cuts `keys` into runs, and joins what `read` makes of each.
+    /// Calls `read` on slices of `keys`, in parallel if reads are slow, and concatenates the results.
     pub(super) fn read<K: Sync, T: Send, E: Send>(
         &self,
         keys: &[K],
         read: impl Fn(&[K]) -> Result<Vec<T>, E> + Sync,
     ) -> Result<Vec<T>, E> {
-        // So many workers wait side by side as it is; they would only queue up here.
+        // With this many execution threads, reads are already concurrent, and would only queue for the pool.
         if rayon::current_thread_index().is_some() && rayon::current_num_threads() >= THREADS {
             return read(keys);
         }

@@ -1,9 +1,8 @@
-//! Keeps when the room of overwritten values is taken back.
+//! Control of RocksDB's blob garbage collection, which frees the space of overwritten state values.
 //!
-//! Values of the state lie in files of their own. To free a file, a merge copies what is still in use out of it, and
-//! RocksDB chooses such files by age alone: in a state that only grows it would copy much and free nothing. So it may
-//! do that only while there is garbage. One merge finds it and later ones free it, so the shares below are no caps.
-//! Invariant: nothing here changes what is stored.
+//! To free a blob file, a compaction copies the live values out of it. RocksDB picks files by age alone, so in a state
+//! that only grows it would copy much and free nothing. Collection is therefore enabled only while there is enough
+//! garbage. One compaction discovers garbage and later ones free it, so the thresholds are not upper bounds.
 
 use std::sync::PoisonError;
 
@@ -12,24 +11,24 @@ use super::database::Database;
 use super::error::StoreError;
 use super::record::Family;
 
-/// Blocks from one look to the next. Garbage shows only after a merge, which is far rarer.
+/// The number of blocks between checks. Garbage only shows after a compaction, which is far less frequent.
 const LOOK_EVERY: u32 = 64;
-/// It begins where more than one of so many bytes is garbage,
+/// Collection starts when more than 1 in this many blob bytes is garbage.
 const BEGIN_AT: u64 = 5;
-/// and goes on down to one of so many: each change writes RocksDB's file of options.
+/// Collection stops at 1 in this many bytes. The hysteresis avoids rewriting RocksDB's options file often.
 const END_AT: u64 = 10;
 
-/// What the database does.
+/// Whether blob garbage collection is enabled in RocksDB.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Reclaiming {
     #[default]
     Off,
     On,
-    /// A change has failed, before or after it took effect.
+    /// Setting the option failed, and may or may not have taken effect.
     Unknown,
 }
 
-/// Watches the garbage among the values of the state.
+/// Turns blob garbage collection on and off according to the share of garbage.
 #[derive(Debug, Default)]
 pub(super) struct Reclaimer {
     reclaiming: Reclaiming,
@@ -37,10 +36,10 @@ pub(super) struct Reclaimer {
 }
 
 impl Store {
-    /// To be called for each executed block.
+    /// Must be called once for each executed block.
     pub(super) fn watch_garbage(&self) {
         let mut reclaimer = self.0.reclaimer.lock().unwrap_or_else(PoisonError::into_inner);
-        // Only room is at stake, and the next look tries again. A disk that fails shows in the next write.
+        // An error only delays freeing space, and the next check retries. A failing disk shows in the next write.
         let _looked = reclaimer.tick(&self.0.database);
     }
 }
@@ -79,7 +78,7 @@ mod tests {
     use super::super::database::{Durability, Mode};
     use super::*;
 
-    /// Writes values into a file of their own, merges all tables, and looks.
+    /// Writes values into a new blob file, compacts all tables, and runs a garbage check.
     fn write(database: &Database, reclaimer: &mut Reclaimer, keys: Range<u32>) {
         let mut batch = WriteBatch::default();
         for key in keys {

@@ -1,8 +1,7 @@
-//! Keeps the bytes of every record in the store: the keys and values of each column family, and strict ways back.
+//! The store's schema: the column families, and the encoding of their keys and values. See also `FORMAT.md`.
 //!
-//! Invariants: numbers in keys are big-endian, so the order of keys is the order of heights; a decoder accepts only
-//! what its encoder writes, never panics, and allocates no more than it was given. `FORMAT.md` cites this file.
-//! Leaves which of them are written together to `log` and `executor`.
+//! Numbers in keys are big-endian, so keys sort by height. Decoders are strict: they accept only the canonical
+//! encoding, never panic, and allocate no more than the size of their input.
 
 use quipu_crypto::hash::{HASH_LENGTH, Hash};
 use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term, TimeMs, TransactionId};
@@ -19,13 +18,13 @@ use crate::operation::Version;
 use crate::result::Outcome;
 use crate::state::{StateKey, StoredRef, StoredValue, split_namespace};
 
-/// The version of all that this file describes, as `meta` holds it under `format`: 4 bytes, big-endian.
+/// The version of this schema, stored in `meta` under `format` as 4 big-endian bytes.
 pub const FORMAT_VERSION: u32 = 3;
 
 /// A column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
-    /// What the store is, what its node has promised, and up to where it has executed.
+    /// The store's identity, Raft's durable state, and the progress of execution.
     Meta,
     /// Headers and proposers' signatures, by height.
     Headers,
@@ -35,19 +34,19 @@ pub enum Family {
     Certificates,
     /// The world state, by namespace and key.
     State,
-    /// What came of each height.
+    /// The execution commitment and transaction outcomes, by height.
     Results,
-    /// Who wrote each key, and when.
+    /// The key history: every write, by key and version.
     History,
     /// The first position of each transaction id.
     Transactions,
-    /// The replay memory.
+    /// The replay-protection set: the ids of unexpired transactions, by expiry time.
     Recent,
     /// The entries of the state journal, by index.
     Journal,
-    /// The current one of each key.
+    /// The current state journal entry of each key.
     Places,
-    /// The pieces of the state journal, by number.
+    /// The fixed-size subtrees of the state journal, by number.
     Pieces,
 }
 
@@ -88,7 +87,8 @@ impl Family {
     }
 }
 
-/// The keys of `meta`, as text. The last three are derived: written by execution, the others by the log's writer.
+/// The keys of the `meta` column family. `EXECUTED`, `LATTICE` and `FRONTIER` are derived data, written by the
+/// executor.
 pub mod meta {
     /// [`super::FORMAT_VERSION`], 4 bytes, big-endian.
     pub const FORMAT: &[u8] = b"format";
@@ -100,59 +100,59 @@ pub mod meta {
     pub const VOTE: &[u8] = b"vote";
     /// A height known to be committed: 8 bytes, big-endian.
     pub const COMMIT: &[u8] = b"commit";
-    /// The number of the last start that is claimed: 8 bytes, big-endian.
+    /// The node's start counter: 8 bytes, big-endian.
     pub const START: &[u8] = b"start";
-    /// Encoding of the block that a recovery has still to get; absent where nothing was forgotten.
+    /// The encoded id of the block that amnesia recovery must reach. Absent unless a recovery is in progress.
     pub const RECOVER: &[u8] = b"recover";
-    /// Encoding of [`super::SignedRecord`]; absent where the node never signed.
+    /// Encoding of [`super::SignedRecord`]. Absent if the node has never signed.
     pub const SIGNED: &[u8] = b"signed";
-    /// Encoding of [`crate::store::Gap`]: heights of which only the headers are here; absent where there are none.
+    /// Encoding of [`crate::store::Gap`], the heights that await backfill. Absent if there are none.
     pub const GAP: &[u8] = b"gap";
-    /// The first height whose body was not pruned: 8 bytes, big-endian; absent where none was.
+    /// The first height whose body was not pruned: 8 bytes, big-endian. Absent if nothing was pruned.
     pub const PRUNED: &[u8] = b"pruned";
-    /// Before a slot (4 bytes, big-endian): encoding of [`super::PromiseRecord`].
+    /// A key prefix, followed by a peer's slot (4 bytes, big-endian). The value is a [`super::PeerWatermarkRecord`].
     pub const PROMISE: &[u8] = b"promise/";
-    /// Encoding of [`crate::block::Executed`].
+    /// The encoded execution commitment of the last executed block.
     pub const EXECUTED: &[u8] = b"executed";
-    /// The lattice accumulator behind the state digest, 2048 bytes.
+    /// The LtHash accumulator behind the state digest, 2048 bytes.
     pub const LATTICE: &[u8] = b"lattice";
     /// Encoding of the Merkle frontier over the hashes of blocks 0 up to the executed one.
     pub const FRONTIER: &[u8] = b"frontier";
 }
 
-/// The newest term that the node has taken part in, and whom it voted for there. Its own durable promise.
+/// Raft's current term and vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteRecord {
-    /// The term.
+    /// The highest term that the node has entered.
     pub term: Term,
-    /// Its vote in that term.
+    /// The candidate that it voted for in that term, if any.
     pub voted_for: Option<Slot>,
 }
 
-/// The last block that the node signed for a certificate: in that view it signs no other one at its height or below.
-/// The last height there is, without a hash, stands for all of the view.
+/// The last block that the node signed for a certificate. In the same term it signs no other block at or below that
+/// height. The maximum height, without a hash, rules out any further signature in the term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedRecord {
-    /// The term in which it accepted the block.
+    /// The term in which the node accepted the block.
     pub view: Term,
-    /// The block.
+    /// The signed block.
     pub block: BlockId,
 }
 
-/// The most that this node has seen another promise: its memory for a peer whose disk may forget.
+/// A peer's watermark: the highest values that this node has seen from it. It lets the peer detect lost writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PromiseRecord {
     /// Highest start counter.
     pub start: u64,
-    /// Highest term in which it voted.
+    /// Highest term in which the peer voted.
     pub vote: Term,
-    /// Highest block that it acknowledged.
+    /// Highest block that the peer acknowledged.
     pub accepted: BlockId,
-    /// The term in which it last acknowledged any.
+    /// The term in which the peer last acknowledged a block.
     pub accepted_in: Term,
 }
 
-/// Value in `headers`. The hash stands beside what it is made of, so that a damaged header is known as such.
+/// A value in `headers`. The hash is stored with the header so that corruption can be detected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderRecord {
     /// The block's hash.
@@ -164,21 +164,21 @@ pub struct HeaderRecord {
     pub header: Vec<u8>,
 }
 
-/// Value in `results`: there is one for every height up to the executed one.
+/// A value in `results`. There is one for every executed height outside the gap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResultsRecord {
-    /// The quadruple after this height.
+    /// The execution commitment after this height.
     pub executed: Executed,
-    /// One for each transaction of the block, in order.
+    /// The outcome of each transaction, in block order.
     pub outcomes: Vec<Outcome>,
 }
 
-/// Value in `history`: which operation of the transaction wrote the key last. The value itself is in the block.
+/// A value in `history`: the transaction's last operation that wrote the key. The written value is only in the block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryRecord {
-    /// Whether it is a delete.
+    /// Whether the operation is a delete.
     pub deleted: bool,
-    /// Its index in the transaction.
+    /// The operation's index in the transaction.
     pub operation: u32,
 }
 
@@ -188,16 +188,16 @@ pub const fn height_key(height: Height) -> [u8; 8] {
     height.0.to_be_bytes()
 }
 
-/// Reads [`height_key`], also the value of `commit` and `start` in `meta`.
+/// Decodes a [`height_key`], or the value of `commit` or `start` in `meta`.
 ///
 /// # Errors
-/// Where it is not 8 bytes long.
+/// If the input is not 8 bytes long.
 pub fn decode_height_key(bytes: &[u8]) -> Result<Height, DecodeError> {
     let bytes: [u8; 8] = bytes.try_into().map_err(|_| DecodeError::Malformed)?;
     Ok(Height(u64::from_be_bytes(bytes)))
 }
 
-/// Key in `meta` of what is remembered of a peer.
+/// The key in `meta` of a peer's watermark.
 #[must_use]
 pub fn promise_key(slot: Slot) -> Vec<u8> {
     let mut key = meta::PROMISE.to_vec();
@@ -205,29 +205,29 @@ pub fn promise_key(slot: Slot) -> Vec<u8> {
     key
 }
 
-/// Reads [`promise_key`].
+/// Decodes a [`peer_watermark_key`].
 ///
 /// # Errors
-/// Where it is none.
+/// If the prefix or the length is wrong.
 pub fn decode_promise_key(bytes: &[u8]) -> Result<Slot, DecodeError> {
     let slot = bytes.strip_prefix(meta::PROMISE).ok_or(DecodeError::Malformed)?;
     let slot: [u8; 4] = slot.try_into().map_err(|_| DecodeError::Malformed)?;
     Ok(Slot(u32::from_be_bytes(slot)))
 }
 
-/// Reads a value in `meta` of what is remembered of a peer.
+/// Decodes a peer's watermark from `meta`.
 ///
 /// # Errors
-/// Where it is not valid.
+/// If the bytes are malformed.
 pub fn decode_promise(bytes: &[u8]) -> Result<PromiseRecord, DecodeError> {
     // Five varints of 64 bits and a hash.
     codec::decode(bytes, 5 * 10 + HASH_LENGTH)
 }
 
-/// Reads a value in `headers`.
+/// Decodes a value in `headers`, without decoding or checking the header inside it.
 ///
 /// # Errors
-/// Where it is not valid. The header in it is not looked at.
+/// If the bytes are malformed.
 pub fn decode_header_record(bytes: &[u8]) -> Result<HeaderRecord, DecodeError> {
     codec::decode(bytes, MAX_BLOCK_BYTES)
 }
@@ -238,25 +238,25 @@ pub fn encode_state_value(stored: StoredRef<'_>) -> Vec<u8> {
     codec::encode_sized(&stored, stored.value.len().saturating_add(20))
 }
 
-/// Reads [`encode_state_value`].
+/// The inverse of [`encode_state_value`].
 ///
 /// # Errors
-/// Where it is not valid.
+/// If the bytes are malformed.
 pub fn decode_state_value(bytes: &[u8]) -> Result<StoredValue, DecodeError> {
     codec::decode(bytes, MAX_TRANSACTION_BYTES)
 }
 
-/// Reads a value in `results`.
+/// Decodes a value in `results`.
 ///
 /// # Errors
-/// Where it is not valid.
+/// If the bytes are malformed.
 pub fn decode_results_record(bytes: &[u8]) -> Result<ResultsRecord, DecodeError> {
-    // An outcome takes at most seven bytes (two enums, a varint of 32 bits), what stands before them 120.
+    // An outcome takes at most 7 bytes (two enum tags and a 32-bit varint), and the fields before them at most 120.
     const CAP: usize = MAX_BLOCK_TRANSACTIONS * 7 + 120;
     codec::decode(bytes, CAP)
 }
 
-/// What all history of a key begins with: length of the namespace (1 byte), namespace, length of the key (2 bytes,
+/// The prefix of all `history` keys of a state key: namespace length (1 byte), namespace, key length (2 bytes,
 /// big-endian), key. The length keeps the histories of `a` and `ab` apart.
 #[must_use]
 pub fn history_prefix(key: &StateKey) -> Vec<u8> {
@@ -278,10 +278,10 @@ pub fn history_key(key: &StateKey, version: Version) -> Vec<u8> {
     bytes
 }
 
-/// Reads [`history_key`].
+/// Decodes a [`history_key`].
 ///
 /// # Errors
-/// Where it is none.
+/// If the bytes are malformed.
 pub fn decode_history_key(bytes: &[u8]) -> Result<(StateKey, Version), DecodeError> {
     let (namespace, rest) = split_namespace(bytes)?;
     let (length, rest) = rest.split_first_chunk::<2>().ok_or(DecodeError::Malformed)?;
@@ -312,10 +312,10 @@ fn decode_version(bytes: &[u8]) -> Result<Version, DecodeError> {
     })
 }
 
-/// Reads a value in `history`.
+/// Decodes a value in `history`.
 ///
 /// # Errors
-/// Where it is not valid.
+/// If the bytes are malformed.
 pub fn decode_history_record(bytes: &[u8]) -> Result<HistoryRecord, DecodeError> {
     codec::decode(bytes, 6)
 }
@@ -326,18 +326,18 @@ pub fn encode_position(version: Version) -> Vec<u8> {
     codec::encode(&version)
 }
 
-/// Reads [`encode_position`].
+/// The inverse of [`encode_position`].
 ///
 /// # Errors
-/// Where it is not valid.
+/// If the bytes are malformed.
 pub fn decode_position(bytes: &[u8]) -> Result<Version, DecodeError> {
     codec::decode(bytes, 15)
 }
 
-/// Reads a key in `transactions`.
+/// Decodes a key in `transactions`.
 ///
 /// # Errors
-/// Where it is not 32 bytes long.
+/// If the input is not 32 bytes long.
 pub fn decode_id(bytes: &[u8]) -> Result<TransactionId, DecodeError> {
     decode_hash(bytes).map(TransactionId)
 }
@@ -348,10 +348,10 @@ pub const fn index_key(index: u64) -> [u8; 8] {
     index.to_be_bytes()
 }
 
-/// Reads [`index_key`].
+/// Decodes an [`index_key`].
 ///
 /// # Errors
-/// Where it is not 8 bytes long.
+/// If the input is not 8 bytes long.
 pub fn decode_index(bytes: &[u8]) -> Result<u64, DecodeError> {
     bytes
         .try_into()
@@ -359,48 +359,48 @@ pub fn decode_index(bytes: &[u8]) -> Result<u64, DecodeError> {
         .map_err(|_| DecodeError::Malformed)
 }
 
-/// Value in `places`: the index of the entry, then what it says. Its key is a [`StateKey`], or empty for what is before
-/// all keys.
+/// Value in `places`: the index of a key's current journal entry, then the entry's contents. Its key is a [`StateKey`],
+/// or empty for the sentinel that precedes all keys.
 #[must_use]
 pub fn encode_place(index: u64, link: &Link) -> Vec<u8> {
     codec::encode_sized(&(index, link), 96)
 }
 
-/// Reads [`encode_place`].
+/// The inverse of [`encode_place`].
 ///
 /// # Errors
-/// Where it is not valid.
+/// If the bytes are malformed.
 pub fn decode_place(bytes: &[u8]) -> Result<Place, DecodeError> {
     codec::decode(bytes, MAX_ENTRY_BYTES)
 }
 
-/// Reads 32 bytes.
+/// Decodes a hash.
 ///
 /// # Errors
-/// Where it is another number of bytes.
+/// If the input is not 32 bytes long.
 pub fn decode_hash(bytes: &[u8]) -> Result<Hash, DecodeError> {
     let bytes: [u8; HASH_LENGTH] = bytes.try_into().map_err(|_| DecodeError::Malformed)?;
     Ok(Hash::from_bytes(bytes))
 }
 
-/// Reads 16 bytes.
+/// Decodes an incarnation.
 ///
 /// # Errors
-/// Where it is another number of bytes.
+/// If the input is not 16 bytes long.
 pub fn decode_incarnation(bytes: &[u8]) -> Result<Incarnation, DecodeError> {
     bytes.try_into().map(Incarnation).map_err(|_| DecodeError::Malformed)
 }
 
-/// Reads the frontier in `meta`.
+/// Decodes the Merkle frontier in `meta`.
 ///
 /// # Errors
-/// Where it is not valid.
+/// If the bytes are malformed.
 pub fn decode_frontier(bytes: &[u8]) -> Result<Frontier, DecodeError> {
     codec::decode(bytes, 11 + MAX_PATH * HASH_LENGTH)
 }
 
-/// Key in `recent`: `expires_at` (8 bytes), then the id. The value is empty. Sorted by expiry, so that forgetting is
-/// one range; and a transaction names the whole key, so that asking is one lookup.
+/// Key in `recent`: `expires_at` (8 bytes), then the id. The value is empty. Keys sort by expiry, so eviction is one
+/// range deletion. A transaction contains both parts, so checking it takes one point lookup.
 #[must_use]
 pub fn recent_key(entry: &Remembered) -> [u8; 40] {
     let mut key = [0; 40];
@@ -410,10 +410,10 @@ pub fn recent_key(entry: &Remembered) -> [u8; 40] {
     key
 }
 
-/// Reads [`recent_key`].
+/// Decodes a [`recent_key`].
 ///
 /// # Errors
-/// Where it is not 40 bytes long.
+/// If the input is not 40 bytes long.
 pub fn decode_recent_key(bytes: &[u8]) -> Result<Remembered, DecodeError> {
     let (expires_at, id) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Malformed)?;
     Ok(Remembered {
@@ -422,9 +422,9 @@ pub fn decode_recent_key(bytes: &[u8]) -> Result<Remembered, DecodeError> {
     })
 }
 
-/// The range of `recent` that is forgotten when the boundary goes from `before` to `boundary`: all that expires after
-/// the one, and at the other or before. What expired earlier is gone already; ranges that overlap would cost readers of
-/// the database memory for each pair of them.
+/// The half-open key range of `recent` to delete when the eviction boundary moves from `before` to `boundary`: entries
+/// with `before < expires_at <= boundary`. Earlier entries are gone already, and overlapping range tombstones would
+/// cost readers quadratic memory.
 #[must_use]
 pub const fn forgotten_range(before: TimeMs, boundary: TimeMs) -> ([u8; 8], [u8; 8]) {
     (before.next().0.to_be_bytes(), boundary.next().0.to_be_bytes())

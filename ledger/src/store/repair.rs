@@ -1,10 +1,9 @@
-//! Keeps what is done about damaged blocks: which block of which hash stood where one cannot be read, writing it back,
-//! and where the log ends when its last records are damaged.
+//! Repair of corrupt blocks: finding the block to fetch, writing it back, and truncating a corrupt tail at startup.
 //!
-//! Invariants: a block is written back only where the chain names its hash: the header above it does, or the tip, or,
-//! where that is damaged too, the sound header that is stored at its own height; where none of them can be read, block
-//! 0 alone, for its network. Nothing else moves by it, the tip least of all. At opening the log is cut only behind what
-//! is executed. Leaves asking the peers to the engine.
+//! A replacement is accepted only if it has the expected hash. That comes from the tip or the next header or, if the
+//! next header is corrupt too, from the block's own header. If none is readable, only block 0 can be repaired, by its
+//! network id. A repair changes nothing else, and never moves the tip. Truncation at startup never removes executed
+//! blocks. The Raft engine fetches replacements from peers.
 
 use std::collections::BTreeMap;
 
@@ -18,16 +17,15 @@ use super::record::{Family, decode_height_key, height_key};
 use super::{Store, decoded, log};
 use crate::block::Block;
 
-/// Where the log ends.
+/// The end of the log, as found at startup.
 pub(super) struct End {
-    /// The last block whose header is sound, with all between it and what is executed.
+    /// The last stored header or, if that is corrupt, the last of the valid headers that follow the executed height.
     pub(super) tip: BlockId,
-    /// Whether records above it are damaged.
+    /// Whether there are corrupt records above `tip`.
     pub(super) damaged: bool,
 }
 
-/// Finds where the log ends: at its last header, or, where that is damaged, at the last sound one that is not below
-/// `executed`.
+/// Finds the end of the log. If the last header is corrupt, scans upwards from `executed` to the last valid one.
 pub(super) fn read_end(database: &Database, executed: Height) -> Result<End, StoreError> {
     let mut headers = database.scan(Family::Headers, None, bulk_read())?;
     headers.seek_to_last();
@@ -56,7 +54,7 @@ pub(super) fn read_end(database: &Database, executed: Height) -> Result<End, Sto
     }
 }
 
-/// Cuts off what stands above the tip.
+/// Deletes all headers and bodies above `tip`.
 pub(super) fn cut_damaged(database: &Database, tip: BlockId) -> Result<(), StoreError> {
     let mut batch = WriteBatch::default();
     let first = height_key(tip.height.next());
@@ -79,20 +77,21 @@ pub(super) fn cut_damaged(database: &Database, tip: BlockId) -> Result<(), Store
     database.write(batch, Durability::Synced)
 }
 
-/// What the blocks that are written back in one batch say of those below them.
+/// The hashes that the blocks repaired in one batch give for their predecessors, by height.
 pub(super) type Named = BTreeMap<Height, Hash>;
 
 impl Store {
-    /// Which block is to be written back, and its hash, where the one at `height` was found damaged: that one, or the
-    /// one below it which it does not follow on, or one above it that must be sound first, so that the hash is known.
-    /// `None` where nothing is damaged (any more), or where no header tells the hash.
+    /// Returns the height and hash of the block to fetch after corruption was found at `height`.
+    ///
+    /// That is the block itself, its predecessor if the link between them is broken, or a later block that must be
+    /// repaired first to learn the hash. Returns `None` if nothing is corrupt any more, or no header gives the hash.
     pub fn to_restore(&self, height: Height) -> Option<(Height, Hash)> {
         let tip = self.tip();
         let mut at = height;
         while at <= tip.height {
             match self.expected(at) {
                 Some(hash) if self.is_sound(at, hash) => {
-                    // The damage that was found is that the one below is another than it names.
+                    // This block is intact, so check whether its predecessor is the one that it links to.
                     let below = at.previous().filter(|_| at == height)?;
                     let named = self.header(at).ok().flatten()?.previous;
                     return (!self.is_sound(below, named)).then_some((below, named));
@@ -104,7 +103,7 @@ impl Store {
         None
     }
 
-    /// The hash that the chain has at `height`.
+    /// The hash that the block at `height` must have, if the tip or a readable header gives it.
     fn expected(&self, height: Height) -> Option<Hash> {
         let tip = self.tip();
         if height >= tip.height {
@@ -116,7 +115,8 @@ impl Store {
         }
     }
 
-    /// Whether the block at `height` can be read and has that hash; of one whose body is not kept here, the header.
+    /// Whether the block at `height` is readable and has this hash. For a pruned or unfetched block, only the header
+    /// counts.
     fn is_sound(&self, height: Height, hash: Hash) -> bool {
         match self.read_block(height) {
             Ok(Some(block)) => block.hash() == hash,
@@ -125,7 +125,7 @@ impl Store {
         }
     }
 
-    /// Puts a block back where the chain names its hash.
+    /// Adds a replacement block to `batch`, if it has the expected hash.
     pub(super) fn put_restored(
         &self,
         batch: &mut WriteBatch,
@@ -135,7 +135,8 @@ impl Store {
     ) -> Result<(), StoreError> {
         let id = block.id();
         let expected = named.get(&id.height).copied().or_else(|| self.expected(id.height));
-        // What names block 0 may be damaged with it, in one block of a table; the network's id is a hash of all of it.
+        // Headers 0 and 1 can be corrupt together, as they may share an SST block. The network id is a hash of the
+        // whole genesis, so it identifies block 0.
         let is_genesis = id.height == Height::ZERO && expected.is_none() && block.header().network == self.network();
         if id.height > tip.height || (expected != Some(id.hash) && !is_genesis) {
             let unread = self.header(id.height.next()).err().filter(StoreError::is_environmental);

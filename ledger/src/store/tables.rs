@@ -1,9 +1,8 @@
-//! Keeps a look at the log as it lies on the disk, past the caches of whoever has the store open: a scrubber that read
-//! through those would find what rots only after the next start.
+//! Uncached reads of the log's SST files, for the scrubber. Reading through the store's caches would hide disk
+//! corruption until the next restart.
 //!
-//! Invariants: it writes nothing into the store; it shows the tables of one moment, or of a later one if compaction has
-//! removed some of those, and says so if a block is in none of them yet.
-//! Leaves what is to be done about damage to `repair`.
+//! The reader never writes to the store. It sees the tables that existed when it was opened, and reopens if a
+//! compaction has removed one of them. Blocks that were not flushed by then are reported as [`OnDisk::NotYet`].
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -20,33 +19,34 @@ use super::record::{Family, height_key};
 use super::repair::unreadable;
 use crate::block::Block;
 
-/// Memory for blocks of tables, bytes: each is read once.
+/// The size of the block cache, in bytes. It is small because each block is read once.
 const CACHE: usize = 1024 * 1024;
 /// Blocks are read in order, so few tables need to be open.
 const OPEN_FILES: i32 = 32;
 /// How often the tables are opened again for one read, while compaction keeps removing them.
 const REOPENS: usize = 4;
 
-/// The tables of headers and bodies.
+/// A reader of the flushed headers and bodies that bypasses the store's caches.
 pub struct Tables {
     database: Mutex<Database>,
     scratch: PathBuf,
 }
 
-/// What the tables have of a block.
+/// The result of checking a block on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnDisk {
-    /// All of it, and so many bytes.
+    /// The block is intact, and has this many bytes.
     Sound(u64),
-    /// Nothing yet, or another block that was replaced since: the memory and the log of writes have it.
+    /// The block is only in the memtable and the WAL so far. The tables have nothing at its height, or a replaced
+    /// block.
     NotYet,
 }
 
 impl Store {
-    /// The tables as they are now; RocksDB's own text log goes to `scratch`, a directory that is there.
+    /// Opens a reader of the current tables. RocksDB's info log goes to `scratch`, which must exist.
     ///
     /// # Errors
-    /// Where they cannot be opened.
+    /// If the tables cannot be opened.
     pub fn tables(&self, scratch: &Path) -> Result<Tables, OpenError> {
         Ok(Tables {
             database: Mutex::new(open(self.dir(), scratch)?),
@@ -56,10 +56,10 @@ impl Store {
 }
 
 impl Tables {
-    /// Reads the block of `hash` at `height`.
+    /// Reads the block at `height` from disk and checks its integrity. `hash` identifies the expected block.
     ///
     /// # Errors
-    /// [`StoreError::DamagedBlock`] where what lies there cannot be read.
+    /// [`StoreError::DamagedBlock`] if the stored block is corrupt or unreadable.
     pub fn look(&self, height: Height, hash: Hash) -> Result<OnDisk, StoreError> {
         let read = |family| self.get(family, height).map_err(|error| unreadable(height, error));
         let Some(header) = read(Family::Headers)? else {
@@ -100,7 +100,7 @@ fn open(dir: &Path, scratch: &Path) -> Result<Database, OpenError> {
         ..StoreOptions::default()
     };
     let open = |direct| Database::open(dir, &settings, &Mode::Tables { scratch, direct });
-    // Past the system's cache as well, if the file system can do that.
+    // Bypass the page cache too, if the file system supports direct I/O.
     let attempt = || open(true).or_else(|_| open(false));
     let mut opened = attempt();
     for _ in 0..REOPENS {

@@ -1,9 +1,8 @@
-//! Keeps what becomes of records that execution never reads again: histories, the index of transactions, the journal's
-//! entries. They are most of what a block leaves.
+//! The policy for write-only records, which execution never reads back: key history, the transaction index and journal
+//! entries. They make up most of a block's derived data.
 //!
-//! Invariants: a node stores them, for it answers with them; a verifier counts the same records instead, and compares
-//! the tally with that of a copy. Counted or not, execution goes on in the same way. Leaves comparing to
-//! `crate::verify`.
+//! A node stores them to answer queries. A verifier only adds them to a multiset checksum, and compares that with the
+//! checksum of the copy under audit. The policy does not affect the results of execution.
 
 use quipu_crypto::merkle::{Frontier, MAX_PATH};
 use quipu_crypto::tally::{Tally, TallyKey};
@@ -15,43 +14,43 @@ use super::read_meta;
 use super::record::Family;
 use crate::codec;
 
-/// The key in `meta` of [`Left`]. Only a verifier's own store has it, which is no node's.
+/// The key in `meta` of the [`ResumeState`]. Only a verifier's replay store has it.
 pub(super) const LEFT: &[u8] = b"left";
 
-/// The families of such records.
+/// The column families with write-only records.
 const UNREAD: [Family; 3] = [Family::History, Family::Transactions, Family::Journal];
 
-/// What becomes of them.
+/// What the executor does with write-only records.
 #[derive(Debug)]
 pub(crate) enum Unread {
-    /// They are stored.
+    /// Write them to the database.
     Stored,
-    /// They are counted.
+    /// Add them to checksums, and discard them.
     Counted(Counts),
-    /// Nobody asks for them.
+    /// Discard them, because there is nothing to compare them with.
     Dropped,
 }
 
-/// The tallies of what was not stored.
+/// A keyed, order-independent checksum for each write-only column family.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Counts {
     key: TallyKey,
-    /// In the order of [`UNREAD`].
+    /// In the order of [`WRITE_ONLY_FAMILIES`].
     tallies: [Tally; UNREAD.len()],
     #[serde(skip)]
     record: Vec<u8>,
 }
 
-/// What a verifier keeps in place of the records, to go on from there.
+/// What a verifier stores instead of the write-only records, so that it can resume.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Left {
     counts: Option<Counts>,
-    /// Over the journal's entries behind its last full piece.
+    /// The Merkle frontier over the journal entries after the last complete subtree.
     pub(super) open: Frontier,
 }
 
 impl Counts {
-    /// Of nothing yet.
+    /// Creates empty checksums under `key`.
     pub(crate) fn new(key: TallyKey) -> Self {
         Self {
             key,
@@ -60,15 +59,15 @@ impl Counts {
         }
     }
 
-    /// Under the same key, of nothing yet.
+    /// Creates empty checksums under the same key, so that they can be compared with these.
     pub(crate) fn anew(&self) -> Self {
         Self::new(self.key)
     }
 
-    /// Counts a record of one of [`UNREAD`].
+    /// Adds a record. Column families outside [`WRITE_ONLY_FAMILIES`] are ignored.
     pub(crate) fn add(&mut self, family: Family, key: &[u8], value: &[u8]) {
         self.record.clear();
-        // Keys have at most some 1100 bytes.
+        // Keys have at most about 1,100 bytes.
         let length = u16::try_from(key.len()).unwrap_or(u16::MAX);
         self.record.extend_from_slice(&length.to_le_bytes());
         self.record.extend_from_slice(key);
@@ -79,7 +78,7 @@ impl Counts {
         }
     }
 
-    /// What was counted of a family.
+    /// The checksum of `family`, or `None` if it is not write-only.
     pub(crate) fn of(&self, family: Family) -> Option<Tally> {
         let at = UNREAD.iter().position(|unread| *unread == family)?;
         self.tallies.get(at).copied()
@@ -87,7 +86,7 @@ impl Counts {
 }
 
 impl Unread {
-    /// What it takes to go on from here, where the records themselves are not there.
+    /// The state needed to resume from here, or `None` if the records themselves are stored.
     pub(super) fn left(&self, open: Option<&Frontier>) -> Option<Left> {
         let counts = match self {
             Self::Stored => return None,
@@ -100,14 +99,14 @@ impl Unread {
 }
 
 impl Left {
-    /// None where the records are there.
+    /// Returns `None` for a store that keeps its write-only records.
     pub(super) fn read(database: &Database) -> Result<Option<Self>, StoreError> {
-        // Two numbers for each path of hashes, a key, and the tallies.
+        // The frontier's two numbers and its hashes, the key, and the checksums.
         const CAP: usize = 32 + MAX_PATH * 32 + 128;
         read_meta(database, LEFT, |bytes| codec::decode(bytes, CAP))
     }
 
-    /// What is to become of later records.
+    /// The policy with which to continue.
     pub(super) fn unread(self) -> Unread {
         self.counts.map_or(Unread::Dropped, Unread::Counted)
     }

@@ -1,7 +1,7 @@
-//! Keeps reading what is derived: values, scans, histories, transactions, and the raw records for verification.
+//! Reads of derived data: values, scans, key history, transaction results and raw records.
 //!
-//! Invariant: a [`ReadView`] shows one executed height, whatever is executed meanwhile. Values of the past are read
-//! from the blocks that wrote them. Leaves freshness (has this node executed enough?) to the caller.
+//! A [`ReadView`] stays at one executed height while execution continues. Old values are read from the blocks that
+//! wrote them. The caller must check that the view is recent enough.
 
 mod history_scan;
 mod state_scan;
@@ -19,61 +19,62 @@ use crate::operation::{Namespace, Operation, Version};
 use crate::result::TransactionResult;
 use crate::state::{Entry, StateKey};
 
-/// One page of a longer answer.
+/// One page of a paginated result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page<T, N> {
-    /// What it holds, in order.
+    /// The items of this page, in order.
     pub items: Vec<T>,
-    /// What to give as `after` for the next page; `None` at the end.
+    /// The value to pass as `after` for the next page, or `None` on the last page.
     pub next: Option<N>,
 }
 
-/// One writing of a key.
+/// One put or delete in a key's history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HistoryItem {
-    /// Where the transaction stands.
+    /// The height and position of the transaction.
     pub version: Version,
-    /// Its id.
+    /// The transaction's id.
     pub id: TransactionId,
-    /// Whether it deleted the key.
+    /// Whether the transaction deleted the key.
     pub deleted: bool,
-    /// What it wrote; none where it deleted.
+    /// The value written, or `None` for a delete.
     pub value: Option<Vec<u8>>,
 }
 
-/// Where a transaction stands and what came of it.
+/// The position and result of an executed transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoundTransaction {
-    /// Its first position in the chain.
+    /// The height and position of its first occurrence in the chain.
     pub version: Version,
-    /// What came of it there.
+    /// The result of that occurrence.
     pub result: TransactionResult,
-    /// Up to where the answer is complete.
+    /// The executed height of the view that answered the lookup.
     pub executed: Height,
 }
 
-/// The derived records as they were when the view was taken.
+/// A consistent snapshot of the derived data at one executed height.
 pub struct ReadView<'s> {
     store: &'s Store,
     snapshot: Snapshot<'s>,
     executed: Option<Executed>,
-    /// Whether single records are read from memory alone; those that are not there fail as [`StoreError::NotAtHand`].
+    /// Whether point reads are cache-only. A miss then fails with [`StoreError::NotAtHand`].
     at_hand: bool,
 }
 
 impl Store {
-    /// What is executed, as it is now.
+    /// Takes a view at the current executed height.
     ///
     /// # Errors
-    /// Where the record of what is executed is damaged.
+    /// If the record of the executed height is corrupt.
     pub fn view(&self) -> Result<ReadView<'_>, StoreError> {
         self.view_of(false)
     }
 
-    /// What `read` makes of a view that never waits for the disk; none where it wants a record that is not in memory.
+    /// Calls `read` with a view whose point reads never wait for the disk. Returns `None` if it needs a record that is
+    /// not in a memtable or the block cache.
     ///
     /// # Errors
-    /// Those of `read`.
+    /// Any other error that `read` returns.
     pub fn at_hand<T>(
         &self,
         read: impl FnOnce(&ReadView<'_>) -> Result<T, StoreError>,
@@ -99,24 +100,24 @@ impl Store {
         Ok(view)
     }
 
-    /// Every record of a family, as it is now, in order of keys.
+    /// Iterates over the current records of a column family, in key order.
     ///
     /// # Errors
-    /// Where the database fails.
+    /// If the database fails.
     pub fn records(&self, family: Family) -> Result<RawRecords<'_>, StoreError> {
         Ok(RawRecords::new(self.0.database.scan(family, None, bulk_read())?, &[]))
     }
 
-    /// The quadruple after an executed height, for as far as this node has executed.
+    /// The execution commitment at `height`, or `None` if the store has no results for that height.
     ///
     /// # Errors
-    /// Where the record is damaged.
+    /// If the record is corrupt.
     pub fn executed_at(&self, height: Height) -> Result<Option<Executed>, StoreError> {
         Ok(self.view()?.results(height)?.map(|record| record.executed))
     }
 }
 
-/// Keys and values of a family as they are stored, in order of keys.
+/// An iterator over the undecoded keys and values of a column family, in key order.
 pub struct RawRecords<'s> {
     records: Scan<'s>,
     ended: bool,
@@ -147,22 +148,22 @@ impl Iterator for RawRecords<'_> {
 }
 
 impl ReadView<'_> {
-    /// The quadruple that the view is at; `None` where not even block 0 is executed.
+    /// The view's execution commitment, or `None` if not even block 0 has been executed.
     #[must_use]
     pub const fn executed(&self) -> Option<Executed> {
         self.executed
     }
 
-    /// The height that the view is at.
+    /// The view's executed height.
     #[must_use]
     pub fn height(&self) -> Height {
         self.executed.map_or(Height::ZERO, |executed| executed.height)
     }
 
-    /// The value of a key.
+    /// Reads a key's value and version.
     ///
     /// # Errors
-    /// Where the record is damaged.
+    /// If the record is corrupt.
     pub fn get(&self, namespace: &Namespace, key: &[u8]) -> Result<Option<Entry>, StoreError> {
         let state_key = StateKey::new(namespace, key);
         let Some(bytes) = self.get_raw(Family::State, state_key.as_bytes())? else {
@@ -176,10 +177,11 @@ impl ReadView<'_> {
         }))
     }
 
-    /// The value that a key had after the block at `height`.
+    /// Reads the value that a key had after the block at `height`.
     ///
     /// # Errors
-    /// Where a record or the block that wrote it is damaged.
+    /// [`StoreError::NotHere`] if the answer depends on blocks that were pruned or not fetched yet. Other errors if a
+    /// record or block is corrupt.
     pub fn get_at(&self, namespace: &Namespace, key: &[u8], height: Height) -> Result<Option<Entry>, StoreError> {
         let state_key = StateKey::new(namespace, key);
         let prefix = record::history_prefix(&state_key);
@@ -209,16 +211,17 @@ impl ReadView<'_> {
         }))
     }
 
-    /// Whether this node has seen what the blocks from `first` to `last` wrote.
+    /// Checks that no height in `first..=last` awaits backfill.
     pub(crate) fn check_known(&self, first: Height, last: Height) -> Result<(), StoreError> {
         self.store.check_known(first, last)
     }
 
-    /// Who wrote a key and what, after the version `after`, oldest first: at most `limit`, and no more once
-    /// they hold `max_bytes`.
+    /// Lists the writes to a key after version `after`, oldest first. A page has at most `limit` items, and ends once
+    /// their values hold `max_bytes`.
     ///
     /// # Errors
-    /// Where a record or a block that wrote it is damaged.
+    /// [`StoreError::NotHere`] if the answer depends on blocks that were pruned or not fetched yet. Other errors if a
+    /// record or block is corrupt.
     pub fn history(
         &self,
         namespace: &Namespace,
@@ -260,10 +263,10 @@ impl ReadView<'_> {
         Ok(page)
     }
 
-    /// Where a transaction stands and what came of it.
+    /// Looks up the position and result of an executed transaction.
     ///
     /// # Errors
-    /// Where a record is damaged.
+    /// If a record is corrupt.
     pub fn transaction(&self, id: TransactionId) -> Result<Option<FoundTransaction>, StoreError> {
         let key = id.0.as_bytes();
         let Some(bytes) = self.get_raw(Family::Transactions, key)? else {
@@ -282,10 +285,10 @@ impl ReadView<'_> {
         }))
     }
 
-    /// What came of a height; `None` above the view's.
+    /// The results of the block at `height`, or `None` above the view's height or in the gap.
     ///
     /// # Errors
-    /// Where the record is damaged.
+    /// If the record is corrupt.
     pub fn results(&self, height: Height) -> Result<Option<ResultsRecord>, StoreError> {
         let key = height_key(height);
         let bytes = self.get_raw(Family::Results, &key)?;
@@ -294,18 +297,18 @@ impl ReadView<'_> {
             .transpose()
     }
 
-    /// Every record of a family, in order of keys.
+    /// Iterates over the records of a column family, in key order.
     ///
     /// # Errors
-    /// Where the database fails.
+    /// If the database fails.
     pub fn records(&self, family: Family) -> Result<RawRecords<'_>, StoreError> {
         self.records_from(family, &[])
     }
 
-    /// Every record of a family whose key is not below `from`, in order of keys.
+    /// Iterates over the records of a column family from key `from` on, in key order.
     ///
     /// # Errors
-    /// Where the database fails.
+    /// If the database fails.
     pub fn records_from(&self, family: Family, from: &[u8]) -> Result<RawRecords<'_>, StoreError> {
         Ok(RawRecords::new(self.scan_family(family, bulk_read())?, from))
     }
@@ -333,7 +336,7 @@ impl ReadView<'_> {
     }
 }
 
-/// Reads what transactions of the past wrote; keeps the last block, for neighbours are often in one.
+/// Reads old values from the blocks that wrote them. Caches the last block, because consecutive writes often share one.
 struct Past<'s> {
     store: &'s Store,
     block: Option<Block>,

@@ -1,26 +1,28 @@
-//! Keeps the threads that execute blocks together: made once, asleep between blocks.
+//! The thread pool for parallel block execution. Its threads sleep between blocks.
 //!
-//! Invariant: with one thread there are none: the caller does everything, in order. Leaves what is done together to
-//! `crate::execute`; whatever runs first there, the outcome is the same.
+//! With a thread count of one there is no pool, and the caller executes sequentially. Scheduling never affects the
+//! result.
 
 use rayon::{ThreadPool, ThreadPoolBuilder};
 
 use super::error::StoreError;
 use crate::execute::Crew;
 
-/// Fewer keys than this are done sooner than sleeping threads wake: that costs about 0.1 ms, a key 1 to 5 us.
+/// The minimum number of keys for parallel execution. Waking the threads takes about 0.1 ms, and a key 1 to 5 us.
 const WORTH: usize = 256;
 
-/// Threads that execute blocks together.
+/// The threads that execute a block's transactions in parallel.
 #[derive(Debug)]
 pub struct Workers(Option<ThreadPool>);
 
 impl Workers {
-    /// So many threads, beside the one that asks: that one sleeps while they work. 0: one for every two cores,
-    /// for signatures, the log and the network need cores as well, and shared work costs a little more of them in all.
+    /// Creates a pool of `threads` threads. The calling thread sleeps while they work.
+    ///
+    /// 0 means one thread per two cores, because signature checks, the log and the network need cores too, and parallel
+    /// execution uses somewhat more CPU time in total.
     ///
     /// # Errors
-    /// Where the system gives no threads.
+    /// If the threads cannot be spawned.
     pub fn new(threads: usize) -> Result<Self, StoreError> {
         let threads = match threads {
             0 => std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)),
@@ -40,7 +42,7 @@ impl Workers {
         Ok(Self(Some(pool)))
     }
 
-    /// None: the caller works alone.
+    /// No pool: the calling thread executes blocks sequentially.
     #[must_use]
     pub const fn none() -> Self {
         Self(None)
@@ -48,13 +50,13 @@ impl Workers {
 }
 
 impl Crew for Workers {
-    /// Operations that meet on the same keys cost more under locks than alone, and there is less to share.
+    /// Blocks with many operations on the same keys run faster sequentially, as locks would serialise them anyway.
     fn worth(&self, keys: usize, operations: usize) -> bool {
         self.0.is_some() && keys >= WORTH && keys.saturating_mul(2) >= operations
     }
 
-    /// What is shared out within `lead` and not begun when the leader is ready, the leader takes back: so it never
-    /// waits for a thread that has not got a core yet.
+    /// Runs `lead` on a pool thread. That thread takes back any shared job that has not started when it is done, so it
+    /// never waits for a thread that has not been scheduled yet.
     fn enter<R: Send>(&self, lead: impl FnOnce() -> R + Send) -> R {
         match &self.0 {
             Some(pool) => pool.install(lead),

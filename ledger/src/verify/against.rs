@@ -1,8 +1,7 @@
-//! Keeps the comparison of two chains of one network: where they part, what each has there, and who has signed both.
+//! Comparison of two chains of one network: where they fork, and which nodes signed conflicting statements.
 //!
-//! Invariants: chains that have one block in common have all below it in common, for each names the one before; of two
-//! chains only what differs is kept, and no more of it than shows who lied. Leaves whether the other chain is valid to
-//! `audit`, which reads it through here, and whose key has signed to `crate::evidence`.
+//! Blocks are hash-linked, so chains that share a block share all earlier ones. Above the fork, only the data needed as
+//! evidence is kept. The second chain is verified while it is read; [`prove`] checks the evidence.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,45 +20,47 @@ use crate::block::{Block, Header, Kind as BlockKind};
 use crate::evidence::{Evidence, Guilty, Lie, SignedHeader};
 use crate::store::Store;
 
-/// Terms above a fork that are looked at on each side: who lies, lies in the first that both have.
+/// The maximum number of terms examined on each side of a fork. Any equivocation is in the first term that both share.
 const MOST_TERMS: usize = 256;
-/// Pairs of certificates that are looked into: whoever wrote one of the chains may have put false ones everywhere.
+/// Certificates are no longer compared after this many suspected equivocations, because a forged chain could have any
+/// number of false ones.
 const MOST_LIES: usize = 256;
 
-/// What came of comparing two chains.
+/// The result of comparing two chains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Comparison {
-    /// The last block that both have; none where not even block 0 is the same.
+    /// The height of the last common block, or `None` if even block 0 differs.
     pub common: Option<Height>,
-    /// What the first chain has above it; none where it ends there.
+    /// The first chain's next block after `common`, or `None` if it ends there.
     pub ours: Option<First>,
-    /// What the other chain has above it; none where it ends there.
+    /// The second chain's next block after `common`, or `None` if it ends there.
     pub theirs: Option<First>,
-    /// What a node seems to have signed against itself, one way on each side. Whether it has, [`prove`] says.
+    /// Suspected equivocations: conflicting statements by one node, one from each chain. [`prove`] verifies them.
     pub lies: Vec<Lie>,
 }
 
 /// The first block that only one of two chains has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct First {
-    /// Which; its term is the view in which it was proposed.
+    /// The block's id, including the term in which it was proposed.
     pub id: BlockId,
-    /// By whom.
+    /// The slot of the leader that proposed it.
     pub proposer: Slot,
-    /// When.
+    /// The block's timestamp.
     pub time: TimeMs,
 }
 
 impl Comparison {
-    /// Whether each has a block where the other has another one.
+    /// Whether the chains have different blocks at the same height, as opposed to one being a prefix of the other.
     #[must_use]
     pub const fn is_fork(&self) -> bool {
         self.ours.is_some() && self.theirs.is_some()
     }
 
-    /// What is wrong, where both chains have blocks above the last common one that shall be final. Else the one that
-    /// has none goes on with the other's as soon as it hears of them: leaders may leave blocks that nobody accepted.
-    /// Chains without a common block are of two networks, which the reports say.
+    /// Returns a finding if the chains fork and both reports consider their first differing block final.
+    ///
+    /// Otherwise the fork is harmless: a leader may leave uncommitted blocks, which are replaced later. Chains with no
+    /// common block belong to different networks, which the reports already say.
     #[must_use]
     pub fn conflict(&self, ours: &Report, theirs: &Report) -> Option<Finding> {
         self.common?;
@@ -67,7 +68,8 @@ impl Comparison {
         let is_final = |report: &Report| report.certified.max(Some(report.committed)) >= Some(one.id.height);
         (is_final(ours) && is_final(theirs)).then(|| {
             let detail = format!(
-                "there are two, and each is said to be final: {} of term {}, and {} of term {}",
+                "the chains have different blocks here, and both claim to be final: {} of term {}, and {} \
+                     of term {}",
                 one.id.hash, one.id.term, other.id.hash, other.id.term
             );
             Kind::Fork.at_height(one.id.height, detail)
@@ -75,11 +77,11 @@ impl Comparison {
     }
 }
 
-/// Verifies the chain that `theirs` hands over, as [`run_source`] does, and compares it with `ours`. Of that one
-/// nothing is verified; where it cannot be read, it ends.
+/// Verifies the chain `theirs` like [`run_source`], and compares it with `ours`. The chain `ours` is not verified, and
+/// is treated as ending at its first unreadable block.
 ///
 /// # Errors
-/// As [`run_source`].
+/// Like [`run_source`].
 pub fn compare(
     ours: &mut dyn Source,
     theirs: &mut dyn Source,
@@ -100,8 +102,8 @@ pub fn compare(
     Ok((report, pair.end()))
 }
 
-/// Whether the node has signed this lie, for a reader who has the genesis; with the evidence. Where it got its key
-/// later, the copy in `dir` must show that.
+/// Builds evidence of `lie` that can be checked with the genesis alone, and verifies it. If the node's key is not in
+/// the genesis, the membership proof comes from the copy in `dir`. Returns `None` if the misbehaviour cannot be proven.
 #[must_use]
 pub fn prove(lie: &Lie, genesis: &Block, dir: Option<&Path>) -> Option<(Evidence, Guilty)> {
     let evidence = Evidence::of_founder(lie.clone());
@@ -114,18 +116,18 @@ pub fn prove(lie: &Lie, genesis: &Block, dir: Option<&Path>) -> Option<(Evidence
     store.evidence(evidence.lie).ok()?
 }
 
-/// The blocks of a copy, to be compared with others.
+/// A copy, opened so that its blocks can be compared with another chain.
 pub struct Chain {
     copy: Copy,
-    /// RocksDB's text log is there.
+    /// Holds RocksDB's info log.
     _scratch: Scratch,
 }
 
 impl Chain {
-    /// Opens the copy in `dir`, as [`super::run`] does.
+    /// Opens the copy in `dir`, like [`super::run`]. The inner result is a finding if the copy is too corrupt to open.
     ///
     /// # Errors
-    /// Where there is none, or it cannot be read; within, where it is damaged.
+    /// If there is no copy, or the system cannot read it.
     pub fn open(dir: &Path) -> Result<Result<Self, Finding>, VerifyError> {
         let scratch = Scratch::open(None).map_err(no_scratch)?;
         match Copy::open(dir, scratch.path()) {
@@ -147,38 +149,38 @@ impl Chain {
         self.copy.check_environment()
     }
 
-    /// What verification at `level` looks at.
+    /// A source of the copy's blocks, with the parts that verification at `level` needs.
     ///
     /// # Errors
-    /// What is wrong with the copy.
+    /// A finding, if the copy's column families cannot be read.
     pub fn blocks(&self, level: Level) -> Result<impl Source + '_, Finding> {
         let absent = Absent::of(&self.copy);
         Blocks::new(&self.copy, level, absent).map_err(|flaw| Kind::DamagedDatabase.at(Place::Copy, flaw.to_string()))
     }
 }
 
-/// Two chains that are read together; who verifies the other one reads it here.
+/// A source that yields the blocks of `theirs`, and compares each with the block of `ours` at the same height.
 struct Pair<'s> {
     ours: &'s mut dyn Source,
     theirs: &'s mut dyn Source,
     network: NetworkId,
-    /// The last block that both have: its height and its header.
+    /// The height and encoded header of the last common block.
     common: Option<(Height, Vec<u8>)>,
-    /// Whether ours has no more blocks.
+    /// Whether `ours` has no more blocks.
     ended: bool,
-    /// What they have above the common ones.
+    /// The branches of `ours` and `theirs` above the last common block.
     sides: Option<[Side; 2]>,
     lies: Vec<Lie>,
 }
 
-/// What one of them has.
+/// What is kept of one chain above the fork.
 #[derive(Default)]
 struct Side {
     /// The first header, and its proposer's signature.
     first: Option<(Header, Option<Signature>)>,
-    /// The last block that was looked at.
+    /// The last block seen on this branch.
     last: BlockId,
-    /// The blocks that open terms, each with the one below it.
+    /// The opening block of each term, with the id of its predecessor.
     openings: BTreeMap<Term, (Block, BlockId)>,
 }
 
@@ -229,7 +231,7 @@ impl Pair<'_> {
             Some(id(block.open(*height).ok()?.header()))
         });
         let sides = self.sides.get_or_insert_with(|| [below; 2].map(Side::above));
-        // Once one of them has ended there is nothing to hold against each other.
+        // Once `ours` has ended, there is nothing to compare beyond each branch's first block.
         for (side, block) in sides.iter_mut().zip(blocks) {
             if let Some(block) = block.filter(|_| side.first.is_none() || !self.ended) {
                 side.take(height, block);
@@ -294,7 +296,7 @@ impl Side {
             ..RawBlock::default()
         };
         let signature = raw.signature;
-        // One that cannot be read is a finding of whoever verifies the chain.
+        // Verification of the chain reports an undecodable block.
         let Ok(read) = raw.open(height) else { return };
         let header = read.header().clone();
         let below = std::mem::replace(&mut self.last, id(&header));

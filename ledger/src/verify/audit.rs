@@ -1,7 +1,7 @@
-//! Keeps the way through a chain: blocks in order, judged by the rules, executed, compared, from block 0 to the end.
+//! The main verification loop, which validates, executes and compares blocks in order from block 0.
 //!
-//! Invariants: the first block that is wrong ends the way, so nothing is judged on top of it; signatures are checked
-//! before anything is executed; what an earlier verification has checked counts only under a block of this chain.
+//! The first invalid block ends the loop, so nothing is verified on top of it. A block's signatures are checked before
+//! it is executed. The progress of an earlier run counts only if its last block is part of this chain.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height};
@@ -23,37 +23,37 @@ use crate::block::Kind as BlockKind;
 use crate::certificate::{self, Certificate};
 use crate::rules::{Ancestors, ChainTip};
 
-/// After every so many jobs it is kept how far the verification is: some seconds of work.
+/// Progress is saved after this many jobs, which is a few seconds of work.
 const NOTED_EVERY: u32 = 64;
 
-/// One verification.
+/// The state of one verification run.
 pub(super) struct Audit<'a> {
     pub(super) threads: Threads,
     pub(super) source: &'a mut dyn Source,
-    /// What the blocks are of, where it keeps more than them.
+    /// The copy that the blocks come from, if the source has stored records too.
     pub(super) copy: Option<&'a Copy>,
     pub(super) options: VerifyOptions,
     pub(super) progress: &'a mut dyn FnMut(Progress),
-    /// The last block that was found good.
+    /// The last block that passed validation.
     pub(super) tip: ChainTip,
     pub(super) trail: Trail,
     pub(super) batch: Batch,
     pub(super) claims: Claims,
-    /// None where nothing is executed.
+    /// `None` if transactions are not executed.
     pub(super) replay: Option<Replay>,
-    /// What an earlier verification has checked; block 0 where there was none.
+    /// The block up to which an earlier run has verified the chain, or block 0.
     pub(super) checked: Checked,
-    /// Jobs that are done.
+    /// The number of finished jobs.
     pub(super) jobs: u32,
     pub(super) chain: Findings,
     pub(super) records: Findings,
     pub(super) report: Report,
-    /// The height at which the stored records are to be compared; none where nothing was ever executed, or all of it
-    /// was lost in a crash before the first flush.
+    /// The copy's executed height, at which its records are compared with the replay. `None` if the copy never executed
+    /// anything, or crashed before its first flush.
     pub(super) stored_at: Option<Height>,
-    /// The last block of which there is only the header, and nothing else shows who was elected to write it.
+    /// The last block whose body is absent and might hold election votes. Only a certificate can vouch for it.
     pub(super) bare: Option<Height>,
-    /// An image of the state that is looked into, if one is.
+    /// The signed snapshot to check against the replay, if any.
     pub(super) image: Option<Suspect>,
 }
 
@@ -87,7 +87,7 @@ impl<'a> Audit<'a> {
         })
     }
 
-    /// All blocks, from block 0 to the last or to the first that is wrong.
+    /// Verifies the blocks from block 0 to the last one, or to the first invalid one.
     pub(super) fn blocks(&mut self) -> Result<(), VerifyError> {
         self.resume()?;
         if !self.block_0()? {
@@ -128,7 +128,7 @@ impl<'a> Audit<'a> {
         self.note(true)
     }
 
-    /// Takes up what an earlier verification has left in the scratch directory.
+    /// Loads the progress that an earlier run has saved in the scratch directory.
     fn resume(&mut self) -> Result<(), VerifyError> {
         let scratch = self.options.scratch.as_deref();
         let noted = scratch.and_then(|dir| Checked::read(dir, self.options.level));
@@ -146,7 +146,7 @@ impl<'a> Audit<'a> {
         Ok(())
     }
 
-    /// Sees to it now and then that another verification could go on from here; at the end in any case.
+    /// Counts a finished job, and saves progress if that is due or `at_end` is set.
     fn note(&mut self, at_end: bool) -> Result<(), VerifyError> {
         self.jobs = self.jobs.saturating_add(1);
         let due = at_end || self.jobs.is_power_of_two() || self.jobs.is_multiple_of(NOTED_EVERY);
@@ -173,28 +173,27 @@ impl<'a> Audit<'a> {
         }
     }
 
-    /// The chain ends here, for the next block is wrong.
+    /// Ends the verification because the next block is invalid.
     fn end_at(&mut self, finding: Finding) {
         self.chain.push(finding);
         if self.tip.id().height < self.checked.height {
-            let text = "signatures below the first finding: an earlier verification had checked them, of a chain that \
-                        was sound up to a later block";
+            let text = "signatures below the first finding: they were skipped because an earlier verification had \
+                 checked a valid chain up to a later block";
             self.report.unchecked.push(text.to_owned());
         }
     }
 
-    /// Block 0 must be the given one. Gives whether to go on.
+    /// Checks that block 0 is the given genesis block. Returns whether to continue.
     fn block_0(&mut self) -> Result<bool, VerifyError> {
         let found = self.source.read(Height::ZERO);
         let wrong = match found.and_then(|found| found.map(|raw| raw.open(Height::ZERO)).transpose()) {
             Ok(Some(Read::Header { .. })) | Ok(None) => Some(Kind::Truncated.at_height(Height::ZERO, "it is missing")),
             Ok(Some(Read::Whole(block))) if block.hash() != self.tip.id().hash => {
-                let damaged =
-                    || Kind::DamagedBlock.at_height(Height::ZERO, "it is not the block that the genesis file makes");
+                let damaged = || Kind::DamagedBlock.at_height(Height::ZERO, "it does not match the genesis file");
                 Some(stranger(&block, &self.tip).unwrap_or_else(damaged))
             }
             Ok(Some(Read::Whole(block))) if block.signature().is_some() => {
-                Some(Kind::DamagedBlock.at_height(Height::ZERO, "it is signed, which block 0 never is"))
+                Some(Kind::DamagedBlock.at_height(Height::ZERO, "it has a signature, but block 0 must not be signed"))
             }
             Ok(Some(Read::Whole(_))) => None,
             Err(finding) => Some(finding),
@@ -211,7 +210,7 @@ impl<'a> Audit<'a> {
         Ok(true)
     }
 
-    /// Judges the next block, and takes it for the tip. Gives what is wrong with it, if anything is.
+    /// Validates the next block and makes it the tip. The inner result is the finding if it is invalid.
     fn accept(&mut self, opened: Result<Opened, Finding>) -> Result<Result<(), Finding>, VerifyError> {
         let (certificate, tip) = match opened.and_then(|opened| self.judge(opened)) {
             Ok(good) => good,
@@ -230,7 +229,7 @@ impl<'a> Audit<'a> {
             .map_or(Ok(()), Err))
     }
 
-    /// By the rules of the chain; signatures were looked at before.
+    /// Checks a block against the chain rules. The pipeline has already checked most signatures.
     fn judge(&mut self, opened: Opened) -> Result<(Option<Certificate>, ChainTip), Finding> {
         let height = self.tip.id().height.next();
         let broken = |fault| Finding::broken(height, &fault);
@@ -274,7 +273,7 @@ impl<'a> Audit<'a> {
         Ok((opened.certificate, tip))
     }
 
-    /// Takes note of a certificate of the tip.
+    /// Verifies a certificate of the tip or, at the `headers` level, defers that.
     fn beside(&mut self, certificate: Certificate) {
         let (header, membership) = (self.tip.header(), self.tip.membership());
         if self.options.level == Level::Headers {
@@ -293,7 +292,7 @@ impl<'a> Audit<'a> {
         }
     }
 
-    /// Executes what was found good since the last time.
+    /// Executes the blocks validated since the last call, and updates the report and the progress.
     pub(super) fn flush(&mut self) -> Result<(), VerifyError> {
         let Batch { blocks, certificates } = std::mem::take(&mut self.batch);
         let partial = self.copy.filter(|_| self.options.level == Level::Replay);
@@ -317,7 +316,7 @@ impl<'a> Audit<'a> {
         Ok(())
     }
 
-    /// Sees to the signatures of headers that were read alone. Gives whether they were good.
+    /// Checks the deferred signatures of headers. Returns whether all proposer signatures were valid.
     fn settle(&mut self) -> bool {
         let (certified, findings) = self.claims.settle(&self.threads);
         self.report.certified = self.report.certified.max(certified);
@@ -336,7 +335,7 @@ impl<'a> Audit<'a> {
         good
     }
 
-    /// The tip may be the block that is expected.
+    /// Reports a finding if the tip is at the expected block's height but has another hash.
     fn expect(&mut self) {
         let tip = self.tip.id();
         let expected = self.options.expect.filter(|expect| expect.0 == tip.height);
@@ -346,7 +345,7 @@ impl<'a> Audit<'a> {
         }
     }
 
-    /// The last block is the tip, and `height` the one above it.
+    /// Checks the end of the chain. `height` is one above the tip.
     fn end(&mut self, height: Height) {
         for finding in self.source.beyond(height) {
             self.chain.push(finding);
@@ -360,7 +359,7 @@ impl<'a> Audit<'a> {
 
     pub(super) fn finish(mut self) -> Result<Report, VerifyError> {
         self.trail.check().map_err(no_scratch)?;
-        // Damage in what nobody needs to read.
+        // Report corruption that was seen when opening the copy, even if no read ran into it.
         let unsaid = self.chain.is_empty() && self.records.is_empty();
         let damage = self.copy.and_then(|copy| copy.damage.as_ref());
         if let Some(text) = damage.filter(|_| unsaid) {

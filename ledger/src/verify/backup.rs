@@ -1,7 +1,7 @@
-//! Keeps the verification of a backup: its files against its manifest, then its chain and state as of any other copy.
+//! Verification of a backup: first its files against the manifest, then its chain and state like any other copy.
 //!
-//! Invariant: only files that are as they were backed up are opened, and what the manifest says of the store counts as
-//! little as any other claim: it is compared with what the store holds.
+//! The database is opened only if all files match the manifest. The manifest's description of the store is not trusted
+//! either, and is compared with the store.
 
 use std::path::Path;
 
@@ -11,11 +11,11 @@ use crate::backup::{self, BackupError, FileFault, MANIFEST_FILE, Manifest, STORE
 use crate::block::Block;
 use crate::store::Standing;
 
-/// Verifies the backup in `dir` against the block that its genesis file makes: [`run`], after every file was compared
-/// with the manifest. Where one is wrong, nothing else is looked at.
+/// Verifies the backup in `dir` against the block `genesis`. Compares every file with the manifest and, only if they
+/// all match, continues with [`run`].
 ///
 /// # Errors
-/// As [`run`], or where a file cannot be read.
+/// Like [`run`], or if a file cannot be read.
 pub fn run_backup(
     dir: &Path,
     genesis: &Block,
@@ -49,7 +49,7 @@ pub fn run_backup(
             let differs = differences(&manifest.standing, &found).into_iter().map(of_manifest);
             report.findings.extend(differs);
         }
-        // A store that does not open has its findings already.
+        // `run` has already reported a store that does not open.
         Err(BackupError::Store(error)) if !error.is_environmental() => {}
         Err(error) => return Err(VerifyError::Backup(error)),
     }
@@ -69,7 +69,7 @@ fn of_file(name: String, fault: FileFault) -> Finding {
     kind.at(Place::File(name), fault.to_string())
 }
 
-/// What the manifest says of the store, and the store not.
+/// Describes each field in which the manifest (`said`) differs from the store (`found`).
 fn differences(said: &Standing, found: &Standing) -> Vec<String> {
     let lines = [
         ("network", said.network.to_string(), found.network.to_string()),
@@ -84,6 +84,6 @@ fn differences(said: &Standing, found: &Standing) -> Vec<String> {
     ];
     let wrong = lines.into_iter().filter(|(_, said, found)| said != found);
     wrong
-        .map(|(line, said, found)| format!("it says '{line} {said}', the store has {found}"))
+        .map(|(line, said, found)| format!("the manifest says '{line} {said}', but the store has {found}"))
         .collect()
 }

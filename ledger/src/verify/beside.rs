@@ -1,7 +1,6 @@
-//! Keeps what is checked of a copy beside its blocks: certificates, and what it has derived, at its own height.
+//! Checks of the data that a copy stores in addition to its blocks: certificates, and derived records.
 //!
-//! Invariant: a certificate beside the chain is judged by the headers that were found good, not by what is stored with
-//! it. Leaves comparing single records to `records`.
+//! A stored certificate is verified against the headers and memberships that have already passed validation.
 
 use quipu_crypto::id::Height;
 
@@ -20,7 +19,7 @@ use crate::rules::Ancestors;
 use crate::store::Known;
 use crate::store::record::{Family, decode_height_key, height_key, meta};
 
-/// The height whose records the copy has, as it says itself.
+/// The executed height that the copy claims, or `None` if it has no derived records.
 pub(super) fn executed_height(copy: &Copy) -> Option<Height> {
     let stored = copy.get(Family::Meta, meta::EXECUTED).ok().flatten();
     if let Some(executed) = stored
@@ -32,18 +31,18 @@ pub(super) fn executed_height(copy: &Copy) -> Option<Height> {
     if stored.is_none() && records::nothing_derived(copy) {
         return None;
     }
-    // The record itself becomes a finding when it is compared; the results say what it must have been.
+    // The later comparison reports the bad record. Infer the height from the results instead.
     Some(last_height(copy, Family::Results))
 }
 
-/// The last height that a family has a record of.
+/// The greatest height key in `family`, or 0 if there is none or it cannot be read.
 pub(super) fn last_height(copy: &Copy, family: Family) -> Height {
     let last = copy.last_key(family);
     last.and_then(|key| decode_height_key(&key).ok()).unwrap_or_default()
 }
 
 impl Audit<'_> {
-    /// Compares what is stored with the replay, both being at the copy's executed height.
+    /// Compares the copy's derived records with the replay, which must be at the copy's executed height.
     pub(super) fn compare(&mut self) -> Result<(), VerifyError> {
         let (Some(copy), Some(executed)) = (self.copy, &mut self.replay) else {
             return Ok(());
@@ -61,7 +60,7 @@ impl Audit<'_> {
             let mut findings = Findings::new(max);
             records::compare(copy, known, family, &mut findings).map(|()| findings)
         };
-        // None where what was counted does not agree.
+        // `None` marks a checksum mismatch, which needs a second, fully stored replay to find the wrong record.
         let compared = self.threads.each(DERIVED.to_vec(), |family| {
             match counts.filter(|counts| counts.of(family).is_some()) {
                 Some(counts) => {
@@ -82,23 +81,26 @@ impl Audit<'_> {
             };
             let findings = exactly(whole.known()?.0, family)?;
             if findings.is_empty() && max > 0 {
-                let what = format!("{} did not agree with the chain, and now does", family.name());
+                let what = format!(
+                    "{} did not match the chain at first, but matches on a second read",
+                    family.name()
+                );
                 return Err(VerifyError::Changed(what));
             }
             self.records.append(findings);
         }
-        // Closed first.
+        // Close the store before removing it.
         if whole.take().is_some() {
             replay::remove(&dir)?;
         }
         Ok(())
     }
 
-    /// What does not hang on the replay.
+    /// Runs the checks that do not depend on the replay.
     pub(super) fn rest(&mut self) {
         let Some(copy) = self.copy else { return };
         records::check_meta(copy, self.tip.network(), &mut self.records);
-        // With the headers, the newest were judged already.
+        // At the `headers` level, the newest certificates were verified with the headers.
         if self.options.level != Level::Headers {
             self.certificates(copy);
         }
@@ -110,7 +112,7 @@ impl Audit<'_> {
         self.report.committed = self.committed();
     }
 
-    /// Blocks that nothing but their proposer's word stands for.
+    /// Reports the blocks that no certificate covers, and that only their proposer's signature vouches for.
     pub(super) fn uncertified(&mut self) {
         if self.tip.membership().parameters.certificates {
             let first = self.report.certified.map_or(Height::ZERO, Height::next);
@@ -127,13 +129,13 @@ impl Audit<'_> {
         }
     }
 
-    /// The last block that is final, as far as certificates show it or the source says it.
+    /// The last final block, as proven by a certificate or claimed by the source.
     pub(super) fn committed(&self) -> Height {
         let said = self.source.committed().min(self.report.height);
         said.max(self.report.certified.unwrap_or_default())
     }
 
-    /// Certificates beside the chain, of blocks that were found good.
+    /// Verifies the stored certificates of all validated blocks.
     fn certificates(&mut self, copy: &Copy) {
         let Ok(mut stored) = copy.cursor(Family::Certificates) else {
             return;
@@ -151,7 +153,7 @@ impl Audit<'_> {
         }
     }
 
-    /// Names the first height at which a certificate cannot be read.
+    /// Reports the first height whose certificate cannot be read.
     fn unreadable_certificate(&mut self, copy: &Copy) {
         let readable = |height: u64| copy.get(Family::Certificates, &height_key(Height(height)));
         let first = (0..=self.report.height.get()).find_map(|height| readable(height).err().map(|flaw| (height, flaw)));
@@ -170,7 +172,7 @@ impl Audit<'_> {
             return Some(Kind::WrongCertificate.at(unknown(), "its key is not a height"));
         };
         if height > self.report.height {
-            return None; // of a block that is missing or was not reached: `beyond` speaks of it
+            return None; // the block is missing or was not reached, which `Source::beyond` or another finding reports
         }
         let wrong = |why: String| Some(Kind::WrongCertificate.at_height(height, format!("its certificate: {why}")));
         let certificate: Certificate = match codec::decode(value, MAX_CERTIFICATE_BYTES) {

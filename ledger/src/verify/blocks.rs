@@ -1,7 +1,7 @@
-//! Keeps the way through a copy's blocks, and the batch in which good blocks wait to be executed.
+//! The block source for a copy, and the batch of validated blocks that await execution.
 //!
-//! Invariants: blocks come in order of height; where the copy's parts disagree about one, or about the end, that is a
-//! finding. Leaves the stored records to `records`.
+//! Blocks are read in order of height. If the copy's column families disagree about a block or about the end of the
+//! chain, that is a finding.
 
 use quipu_crypto::id::Height;
 
@@ -15,20 +15,20 @@ use crate::block::Block;
 use crate::certificate::Certificate;
 use crate::store::record::{Family, height_key, meta};
 
-/// The blocks of a copy, read from the first to the last.
+/// Reads a copy's blocks from the first to the last.
 pub(super) struct Blocks<'c> {
     copy: &'c Copy,
     headers: Cursor<'c>,
-    /// None where transactions are not read: then the few other bodies are asked for one by one,
+    /// `None` at the `headers` level, which looks up only the few bodies of opening and membership blocks.
     bodies: Option<Cursor<'c>>,
-    /// and certificates are read with the headers.
+    /// Only at the `headers` level, where certificates are read together with the headers.
     certificates: Option<Cursor<'c>>,
     absent: Absent,
     count: u64,
 }
 
 impl<'c> Blocks<'c> {
-    /// Of what is `absent`, a header may do.
+    /// Bodies in the ranges `absent` may be missing without a finding.
     pub(super) fn new(copy: &'c Copy, level: Level, absent: Absent) -> Result<Self, Flaw> {
         let (bodies, certificates) = match level {
             Level::Headers => (None, Some(copy.cursor(Family::Certificates)?)),
@@ -44,7 +44,7 @@ impl<'c> Blocks<'c> {
         })
     }
 
-    /// Blocks of which there are headers or bodies above `end`, where there is nothing.
+    /// Returns a finding if there are headers or bodies above the missing block `end`.
     fn later(&self, end: Height) -> Option<Finding> {
         for (cursor, what) in [(Some(&self.headers), "headers"), (self.bodies.as_ref(), "bodies")] {
             match cursor.map_or(Ok(None), Cursor::item) {
@@ -110,15 +110,15 @@ impl Source for Blocks<'_> {
     fn beyond(&mut self, end: Height) -> Vec<Finding> {
         let mut findings = Vec::new();
         if let Some(text) = self.copy.damage_of_log() {
-            let detail = format!("the copy ends before it, and the database is damaged: {text}");
+            let detail = format!("the copy ends before this block, and the database is damaged: {text}");
             findings.push(Kind::DamagedDatabase.at_height(end, detail));
         }
         findings.extend(self.later(end));
         let hint = records::height_in_meta(self.copy, meta::COMMIT).unwrap_or_default();
         let executed = executed_height(self.copy).unwrap_or_default();
         let claims = [
-            (executed, "says that it has executed"),
-            (hint, "knows to be committed"),
+            (executed, "claims to have executed"),
+            (hint, "claims to have committed"),
             (last_height(self.copy, Family::Certificates), "has a certificate of"),
         ];
         for (claimed, what) in claims.into_iter().filter(|(claimed, _)| *claimed >= end) {
@@ -138,15 +138,15 @@ fn flawed(flaw: Flaw, height: Height, family: Family) -> Finding {
         }
         Flaw::Stray(key) => {
             let key = format!("{}/{}", family.name(), key.escape_ascii());
-            Kind::ExtraRecord.at_key(key, "the key is not a height, so no block can stand there")
+            Kind::ExtraRecord.at_key(key, "the key is not a valid height")
         }
     }
 }
 
-/// Blocks that were found good and are not executed yet.
+/// Validated blocks that have not been executed yet.
 #[derive(Default)]
 pub(super) struct Batch {
     pub(super) blocks: Vec<Block>,
-    /// Of blocks in it, and valid.
+    /// The verified certificates of these blocks.
     pub(super) certificates: Vec<Certificate>,
 }

@@ -1,7 +1,8 @@
-//! Keeps the proposers' signatures of headers that were read alone, until a certificate makes up for them.
+//! Deferred checks of proposer signatures, for headers that are read without their bodies.
 //!
-//! Invariant: every header is under a valid certificate of a later one, whose hash binds it, or its proposer's
-//! signature was checked. What waits for a certificate is bounded.
+//! A valid certificate covers its block and all earlier ones, which makes their proposer signatures redundant. Every
+//! header is therefore either covered by a certificate or has its signature checked. The number of deferred signatures
+//! is bounded.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,22 +18,22 @@ use crate::certificate::{self, Certificate};
 use crate::membership::Membership;
 use crate::rules::{Fault, ProposerClaims};
 
-/// Signatures that are checked together.
+/// The number of signatures verified in one batch.
 const PIECE: usize = 512;
-/// As many pieces wait for a certificate: 32,768 signatures, 5 MiB.
+/// The maximum number of deferred batches: 32,768 signatures, or 5 MiB.
 const MOST: usize = 64;
 
-/// Signatures that nobody has checked yet.
+/// Proposer signatures that have not been checked yet.
 #[derive(Default)]
 pub(super) struct Claims {
-    /// Each with the height of its last, in order.
+    /// The batches in order, each with the height of its last header.
     pieces: VecDeque<(Height, ProposerClaims)>,
-    /// The newest certificate that was seen, with what it is judged by.
+    /// The newest certificate seen, with the header and membership needed to verify it.
     newest: Option<(Certificate, Header, Arc<Membership>)>,
 }
 
 impl Claims {
-    /// Takes note of a header that was signed under `membership`.
+    /// Defers the signature of a header that was proposed under `membership`.
     pub(super) fn push(
         &mut self,
         membership: &Membership,
@@ -50,22 +51,23 @@ impl Claims {
         Ok(())
     }
 
-    /// Takes note of a certificate of the block with this header.
+    /// Records an unverified certificate of the block with this header.
     pub(super) fn certified_by(&mut self, certificate: Certificate, header: &Header, membership: &Arc<Membership>) {
         self.newest = Some((certificate, header.clone(), Arc::clone(membership)));
     }
 
-    /// Whether no signature waits.
+    /// Whether no signatures are deferred.
     pub(super) fn are_none(&self) -> bool {
         self.pieces.is_empty()
     }
 
-    /// Whether it is time to [`Self::settle`].
+    /// Whether the limit is reached, so that [`Self::verify`] must be called.
     pub(super) fn are_many(&self) -> bool {
         self.pieces.len() >= MOST
     }
 
-    /// Judges the newest certificate, and checks what it does not make up for. Gives the height that it certifies.
+    /// Verifies the newest certificate, then the signatures that it does not cover. Returns the certified height and
+    /// any findings.
     pub(super) fn settle(&mut self, threads: &Threads) -> (Option<Height>, Vec<Finding>) {
         let mut findings = Vec::new();
         let certified = self.newest.take().and_then(|(certificate, header, membership)| {

@@ -1,8 +1,8 @@
-//! Keeps the copy that is verified: RocksDB opened to read, tolerant where it is damaged, so that damage gets a name.
+//! Read-only access to the copy under audit, which tolerates corruption so that a finding can say where it is.
 //!
-//! Invariants: nothing is written into the copy (RocksDB's text log goes to the scratch directory), and no damage
-//! panics. Where an iterator fails, single keys are asked for: the first that cannot be read is the one to name.
-//! A read that fails because of the environment is remembered, and voids the verdict ([`Copy::check_environment`]).
+//! Nothing is written into the copy (RocksDB's info log goes to the scratch directory), and corruption never causes a
+//! panic. If an iterator fails, point lookups find the first unreadable key. A read that fails because of the
+//! environment is remembered, and invalidates the report ([`RawStore::check_environment`]).
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -17,23 +17,23 @@ use super::report::{Finding, Kind, Place, VerifyError};
 use crate::store::record::{FORMAT_VERSION, Family, meta};
 use crate::store::{Record, Scan, ScanSource, is_environmental, open_files};
 
-/// CURRENT has the name of one file. The database reads all of it at once.
+/// The size limit of `CURRENT`, which holds one file name and which RocksDB reads into memory in full.
 const MAX_CURRENT_BYTES: u64 = 256;
 
-/// A copy, open to read.
+/// A copy's database, opened read-only.
 pub(super) struct Copy {
     db: DB,
-    /// What RocksDB said where the copy opened only with its damage ignored.
+    /// RocksDB's error, if the copy could only be opened by ignoring corruption.
     pub(super) damage: Option<String>,
     /// The first error that was caused by the environment.
     environment: OnceLock<String>,
 }
 
-/// Why a copy does not open.
+/// Why a copy could not be opened.
 pub(crate) enum Refusal {
-    /// It cannot be verified.
+    /// Verification cannot run. This says nothing about the copy's validity.
     Error(VerifyError),
-    /// It is damaged beyond reading.
+    /// The copy is too corrupt to read.
     Damage(Finding),
 }
 
@@ -56,9 +56,9 @@ fn not_opened(dir: &Path, message: &str) -> Refusal {
 /// Why a record could not be read.
 #[derive(Clone, Debug)]
 pub(super) enum Flaw {
-    /// The database says that its files are damaged.
+    /// RocksDB returned this error.
     Damage(String),
-    /// A record stands where none belongs: its key.
+    /// There is an unexpected record with this key.
     Stray(Vec<u8>),
 }
 
@@ -102,7 +102,7 @@ impl Copy {
 
     fn open_data(dir: &Path, scratch: &Path) -> Result<Self, Refusal> {
         let mut strict = options(scratch);
-        // A log file that the copy should have, and has not, or not whole.
+        // Detect missing or truncated WAL files.
         strict.set_track_and_verify_wals_in_manifest(true);
         let found = DB::list_cf(&strict, dir).map_err(|error| not_opened(dir, error.as_ref()))?;
         for family in Family::ALL {
@@ -111,22 +111,21 @@ impl Copy {
             }
         }
         if let Some(stray) = found.iter().find(|name| !known(name)) {
-            return Err(unreadable(&format!(
-                "there is a column family {stray}, which no store has"
-            )));
+            return Err(unreadable(&format!("there is an unexpected column family {stray}")));
         }
         let error = match DB::open_cf_for_read_only(&strict, dir, &found, false) {
             Ok(db) => return Ok(Self::new(db, None)),
             Err(error) => error.into_string(),
         };
-        // Only what tables and logs contain may be ignored. Without the files that say which ones belong together, what
-        // opens is some other state of the database, or nothing.
+        // Only corruption inside tables and WAL files may be ignored. If the files that list them are corrupt, RocksDB
+        // would open some other state of the database, or nothing.
         if is_environmental(&error) || !is_about_contents(&error) {
             return Err(not_opened(dir, &error));
         }
-        // Damaged files are left out until they are read, a damaged log ends where it can be read no further.
+        // Corrupt tables then fail only when they are read, and a corrupt WAL ends at its last readable record.
         let mut tolerant = options(scratch);
-        // Must stay on: a read-only open that is to forget the logs that MANIFEST names dereferences null.
+        // Must stay on: RocksDB dereferences a null pointer if a read-only open has to drop the WALs tracked in the
+        // MANIFEST.
         tolerant.set_track_and_verify_wals_in_manifest(true);
         tolerant.set_paranoid_checks(false);
         tolerant.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
@@ -185,7 +184,8 @@ impl Copy {
         })
     }
 
-    /// The damage, where it may hide the end of the chain. That of a table shows when the table is read.
+    /// The error from opening, if it may hide the end of the chain. Table corruption is excluded: it shows when the
+    /// table is read.
     pub(super) fn damage_of_log(&self) -> Option<&str> {
         let of_table = |text: &&str| [".sst", ".blob"].iter().any(|suffix| text.contains(suffix));
         self.damage.as_deref().filter(|text| !of_table(text))
@@ -196,13 +196,12 @@ impl Copy {
         self.db.cf_handle(family.name()).ok_or_else(missing)
     }
 
-    /// The value of a key.
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, Flaw> {
         let found = self.db.get_cf_opt(self.family(family)?, key, &checked());
         found.map_err(|error| self.flaw(error))
     }
 
-    /// All records of a family in the order of their keys.
+    /// A cursor over all records of a column family, in key order.
     pub(super) fn cursor(&self, family: Family) -> Result<Cursor<'_>, Flaw> {
         let mut iterator = self.source(family)?.scan(max_iterated_tables(), checked());
         iterator.seek([]);
@@ -213,7 +212,7 @@ impl Copy {
         })
     }
 
-    /// The last key of a family, where it can be read.
+    /// The last key of a column family, if it can be read.
     pub(super) fn last_key(&self, family: Family) -> Option<Vec<u8>> {
         let mut iterator = self.source(family).ok()?.scan(max_iterated_tables(), checked());
         iterator.seek_to_last();
@@ -233,7 +232,8 @@ pub(super) struct Cursor<'c> {
 }
 
 impl Cursor<'_> {
-    /// The value of `key`, which must be greater than all that were taken before. A record below it is a stray one.
+    /// Returns the value of `key` and advances past it. Keys must be requested in ascending order. A record that would
+    /// be skipped is reported as [`RecordReadError::Stray`].
     pub(super) fn take(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, Flaw> {
         if let Some((found, value)) = self.iterator.item() {
             return match found.cmp(key) {
@@ -262,7 +262,7 @@ impl Cursor<'_> {
         Ok(None)
     }
 
-    /// The record that it stands at, none behind the last one.
+    /// The current record, or `None` at the end.
     pub(super) fn item(&self) -> Result<Option<Item<'_>>, Flaw> {
         match (self.iterator.item(), self.iterator.status()) {
             (Some(item), _) => Ok(Some(item)),
@@ -271,7 +271,7 @@ impl Cursor<'_> {
         }
     }
 
-    /// All records from here on. A flaw is given again and again.
+    /// Iterates over the remaining records. After an error, the iterator repeats that error forever.
     pub(super) fn records(mut self) -> impl Iterator<Item = Result<Record, Flaw>> {
         std::iter::from_fn(move || {
             let record = self.item().transpose()?.map(|(key, value)| (key.into(), value.into()));
@@ -280,13 +280,12 @@ impl Cursor<'_> {
         })
     }
 
-    /// Goes on to the next record.
     pub(super) fn advance(&mut self) {
         self.iterator.next();
     }
 }
 
-/// Whether an error of opening is about what a table or a log contains, and not about the files that name them.
+/// Whether an error from opening concerns the contents of a table or WAL file, and not the metadata that lists them.
 fn is_about_contents(error: &str) -> bool {
     let of_the_whole = [
         "MANIFEST",
@@ -303,7 +302,7 @@ fn known(name: &str) -> bool {
     name == "default" || Family::ALL.iter().any(|family| family.name() == name)
 }
 
-/// Up to three log families are iterated at once, beside the databases of the replay.
+/// Up to three log families are iterated at once, while the replay's databases are open too.
 fn max_iterated_tables() -> usize {
     open_files::budget() / 2
 }
@@ -318,22 +317,22 @@ fn checked() -> ReadOptions {
 fn options(scratch: &Path) -> Options {
     let mut options = Options::default();
     options.set_db_log_dir(scratch);
-    // Tables open when they are read, so that a damaged one does not hide the sound ones.
+    // Open tables lazily, so that a corrupt one does not hide the valid ones.
     open_files::limit(&mut options, 512);
-    // A record that was torn while it was written is no damage: it was never acknowledged.
+    // A torn write at the end of the WAL is not corruption, because it was never acknowledged.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     options
 }
 
-/// Where the database of a copy is, which no node is using.
+/// Finds a copy's database directory, and checks that no node is using it.
 pub(crate) fn find(dir: &Path) -> Result<PathBuf, Refusal> {
     let dir = locate(dir)?;
     refuse_used(&dir)?;
     Ok(dir)
 }
 
-/// Where the database is: in `dir` itself, or in `data` below it. A file of it that may not be read says nothing about
-/// the copy, so it ends the verification.
+/// Finds the database in `dir` itself or in its `data`, `store` or `data/store` subdirectory. A file that cannot be
+/// opened is an error, not a finding, because it says nothing about the copy.
 fn locate(dir: &Path) -> Result<PathBuf, Refusal> {
     let places = [
         dir.to_owned(),
@@ -375,7 +374,7 @@ fn names(dir: &Path) -> std::io::Result<Vec<String>> {
         let entry = entry?;
         match entry.path().metadata() {
             Ok(found) if found.is_file() => names.push(entry.file_name().to_string_lossy().into_owned()),
-            // A link that leads nowhere is no file of the store. Other errors could hide one.
+            // A dangling symlink is not part of the store. Any other error could hide a file that is.
             Err(error) if !is_absent(&error) && !entry.file_type()?.is_symlink() => return Err(error),
             _ => {}
         }
@@ -387,14 +386,15 @@ fn is_absent(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
-/// Whoever made the copy may have put there what never ends: a pipe, a device, or a name that fills the memory.
+/// Rejects files that would make RocksDB hang or exhaust memory: pipes, devices and an oversized `CURRENT`. The copy is
+/// untrusted.
 fn refuse_odd(dir: &Path) -> Result<(), Refusal> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     for path in entries.map(|entry| entry.path()) {
         let name = path.file_name().unwrap_or_default().display();
         match std::fs::metadata(&path) {
             Ok(found) if !found.is_file() && !found.is_dir() => {
-                return Err(unreadable(&format!("{name} is no file, but a pipe or a device")));
+                return Err(unreadable(&format!("{name} is a pipe or a device, not a regular file")));
             }
             Ok(found) if path.ends_with("CURRENT") && found.len() > MAX_CURRENT_BYTES => {
                 return Err(unreadable("CURRENT is too long to be the name of a file"));
@@ -405,7 +405,7 @@ fn refuse_odd(dir: &Path) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Whether only a store, or the data directory around one, has such a file.
+/// Whether this file name indicates a store or a node's data directory.
 fn is_of_store(name: &str) -> bool {
     name.starts_with("MANIFEST-") || name.ends_with(".sst") || name == "incarnation.toml"
 }
@@ -417,7 +417,7 @@ fn forbidden(path: PathBuf, error: impl fmt::Display) -> Refusal {
     })
 }
 
-/// A running node holds a lock on `LOCK`; asking for a shared one tells, and writes nothing.
+/// Fails if a running node holds the lock on `LOCK`. Trying a shared lock detects that without writing anything.
 fn refuse_used(dir: &Path) -> Result<(), VerifyError> {
     use rustix::fs::{FlockOperation, fcntl_lock};
     let Ok(lock) = File::open(dir.join("LOCK")) else {

@@ -1,8 +1,7 @@
-//! Keeps the comparison of records that the replay has counted and not stored; and where a tally differs, the replay
-//! that stores them all, so that the record which is wrong gets its name.
+//! Comparison of write-only records by multiset checksum, and the second replay that follows a mismatch.
 //!
-//! Invariants: a family passes only where it has the records that follow from the chain, each once, and no others; here
-//! nothing is named: that is for `records`, which compares byte for byte.
+//! A column family matches only if it has exactly the records that the chain produces. A checksum cannot identify the
+//! wrong record, so after a mismatch the chain is replayed with all records stored, and compared byte for byte.
 
 use std::path::Path;
 
@@ -18,7 +17,8 @@ use super::source::{Read, Source};
 use crate::store::record::Family;
 use crate::store::{Counts, Known};
 
-/// Whether the copy has the records of a family that were counted. `replay` has what its execution reads again.
+/// Whether the copy's records in `family` match the `expected` checksum. `replay` reads the records that the replay
+/// kept.
 pub(super) fn agrees(copy: &Copy, replay: Known<'_>, expected: &Counts, family: Family) -> Result<bool, VerifyError> {
     let mut found = expected.anew();
     if count(copy, family, &mut found).is_err() {
@@ -26,8 +26,9 @@ pub(super) fn agrees(copy: &Copy, replay: Known<'_>, expected: &Counts, family: 
     }
     let mut expected = expected.clone();
     if family == Family::Transactions {
-        // Positions of transactions that had expired. Each is in the index unless its id stood there before, which only
-        // the index tells. The copy may choose: had it one of both too few or too many, the tallies would not agree.
+        // The replay stored the positions of expired transactions instead of checksumming them. Each belongs in the
+        // index unless the id occurred earlier, which only the full index can tell. It is safe to follow the copy here:
+        // if it has the wrong one of the two positions, or both, the checksums differ.
         for record in replay.records(family).map_err(|error| scratch(&error))? {
             let (id, position) = record.map_err(|error| scratch(&error))?;
             match copy.get(family, &id) {
@@ -49,7 +50,7 @@ fn count(copy: &Copy, family: Family, found: &mut Counts) -> Result<(), Flaw> {
     Ok(())
 }
 
-/// Replays the copy once more up to `last`, for its blocks were found good, and stores every record, in `dir`.
+/// Replays the copy's already validated blocks up to `last` into `dir`, storing every record.
 pub(super) fn store_all(
     copy: &Copy,
     dir: &Path,

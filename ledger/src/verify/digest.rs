@@ -1,7 +1,7 @@
-//! Keeps the digest of a stored state that no replay vouches for: made anew of its records.
+//! Recomputation of the state digest from stored records, for a state that no replay has confirmed.
 //!
-//! Invariant: it stands for `places` as well, which is where execution learns what a key holds: a state has no digest
-//! while the two differ in a key, a version or a value. Leaves what the digest is compared with to its callers.
+//! Execution may read prior values from `places` instead of `state`, so a digest is returned only if the two agree on
+//! every key, version and value hash.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::lattice::LatticeHash;
@@ -13,8 +13,8 @@ use crate::state::{StateKey, StoredValue, value_hash};
 use crate::store::Record;
 use crate::store::record::{Family, decode_place, decode_state_value};
 
-/// The digest of the state in a chain that has this header and membership; a finding where a record is wrong. `records`
-/// reads a family in order of keys.
+/// Computes the state digest under the settings in this header and membership. The inner result is a finding if a
+/// record is invalid. `records` must read a column family in key order.
 pub(super) fn of<E, R: Iterator<Item = Result<Record, E>>>(
     (header, membership): (&Header, &Membership),
     records: impl Fn(Family) -> Result<R, E>,
@@ -31,14 +31,14 @@ pub(super) fn of<E, R: Iterator<Item = Result<Record, E>>>(
     for record in records(Family::State)? {
         let (bytes, value) = record?;
         let (Ok(key), Ok(stored)) = (StateKey::from_bytes(&bytes), decode_state_value(&value)) else {
-            return changed(Family::State, &bytes, "is not a record of the state");
+            return changed(Family::State, &bytes, "is not a valid state record");
         };
         if has_journal {
             let place = places.next().transpose()?;
             match place {
                 Some((found, _)) if found < bytes => return changed(Family::Places, &found, STRAY),
                 Some((found, place)) if found == bytes && tells_of(&place, &stored) => {}
-                _ => return changed(Family::State, &bytes, "is not what its entry in the state journal says"),
+                _ => return changed(Family::State, &bytes, "does not match its entry in the state journal"),
             }
         }
         lattice.add_element(&header.digesting().element(&key, stored.as_ref()));

@@ -1,8 +1,7 @@
-//! Keeps the way from bytes to blocks whose signatures are checked: on all cores at once, given back in order.
+//! The pipeline that decodes blocks and checks their signatures on all cores, and returns them in order.
 //!
-//! Invariants: it is never more than some jobs ahead of who judges the blocks, so memory does not grow with the chain;
-//! what is wrong in a block is told when its turn comes, not when it is found. Leaves every rule that needs the chain
-//! to the caller.
+//! Read-ahead is bounded, so memory use does not grow with the chain. Errors are reported in block order, not when they
+//! are found. The caller checks all rules that depend on earlier blocks.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,53 +16,53 @@ use crate::certificate::Certificate;
 use crate::membership::Membership;
 use crate::rules::{ChainTip, ProposerClaims, signatures};
 
-/// A job is full when it has so many bytes: about two thousand small transactions, as many as one batch takes;
+/// A job is full at this many bytes: about two thousand small transactions, or one batch of signatures.
 const JOB_BYTES: usize = 512 * 1024;
-/// or so many blocks.
+/// A job is also full at this many blocks.
 const JOB_BLOCKS: usize = 1024;
 
-/// Blocks on their way.
+/// Reads ahead from a source, and prepares its blocks on a thread pool.
 pub(super) struct Flow {
     level: Level,
     threads: Threads,
-    /// Up to here, signatures were checked before.
+    /// An earlier run has checked the transaction signatures up to this height.
     checked: Height,
     /// The next height to be read.
     next: Height,
-    /// Jobs that were given out and not taken back, the oldest first.
+    /// The jobs in flight, oldest first.
     ahead: VecDeque<Pending<Job>>,
     most_ahead: usize,
     ended: bool,
-    /// What is wrong with the source where it ended.
+    /// The finding with which the source ended, if any.
     flaw: Option<Finding>,
 }
 
-/// Blocks that are read and checked together.
+/// Consecutive blocks that one thread decodes and checks.
 pub(super) struct Job {
     level: Level,
     checked: Height,
     first: Height,
     packed: Vec<Packed>,
-    /// The membership that was in force when the job began, and its height.
+    /// The membership in force when the job was created. `in_force` is its height.
     membership: Arc<Membership>,
     in_force: Height,
-    /// The blocks in order, up to the first that cannot be read.
+    /// The decoded blocks in order, up to the first that cannot be decoded.
     pub(super) opened: Vec<Result<Opened, Finding>>,
 }
 
-/// A block that was read.
+/// A decoded block with the results of its signature checks.
 pub(super) struct Opened {
     pub(super) read: Read,
-    /// Of this very block, not judged yet.
+    /// The block's own certificate, not yet verified.
     pub(super) certificate: Option<Certificate>,
-    /// The height of the membership under which its proposer's signature was found good; none where it was not checked.
+    /// The height of the membership under which the proposer's signature was verified, or `None` if it was not.
     pub(super) signed_under: Option<Height>,
-    /// The first of its transactions that must not stand in it.
+    /// The finding for the block's first invalid transaction, if any.
     pub(super) bad: Option<Finding>,
 }
 
 impl Flow {
-    /// Begins above block 0. Up to `checked`, signatures were checked before.
+    /// Starts at block 1. Transaction signatures are skipped up to height `checked`.
     pub(super) fn new(level: Level, checked: Height, threads: Threads) -> Self {
         Self {
             level,
@@ -77,7 +76,7 @@ impl Flow {
         }
     }
 
-    /// The next blocks, none once the source has ended. `tip` is the last block that was judged.
+    /// Returns the next finished job, or `None` once the source has ended. `tip` is the last validated block.
     pub(super) fn next(&mut self, source: &mut dyn Source, tip: &ChainTip) -> Result<Option<Job>, VerifyError> {
         while !self.ended && self.ahead.len() < self.most_ahead {
             self.give_out(source, tip);
@@ -85,7 +84,7 @@ impl Flow {
         self.ahead.pop_front().map(Pending::take).transpose()
     }
 
-    /// The height above the last block, and what is wrong with the source there.
+    /// The height above the last block, and the source's finding at that height, if any.
     pub(super) fn end(self) -> (Height, Option<Finding>) {
         (self.next, self.flaw)
     }
@@ -120,7 +119,7 @@ impl Flow {
 }
 
 impl Job {
-    /// Reads the blocks, and checks the signatures that need no more than these.
+    /// Decodes the blocks, and checks the signatures that can be checked without the rest of the chain.
     fn open(mut self) -> Self {
         let mut height = self.first;
         for packed in std::mem::take(&mut self.packed) {
@@ -150,14 +149,14 @@ impl Job {
         })
     }
 
-    /// Those of the membership that was in force when the job began: of others only the chain tells the keys.
+    /// Checks the proposer signatures made under the job's membership. The keys of later memberships are not known yet.
     fn check_proposers(&mut self) {
         let mut claims = ProposerClaims::default();
         let mut claimed = Vec::new();
         for opened in self.opened.iter_mut().flatten() {
             let (header, hash, signature) = match &opened.read {
                 Read::Whole(block) => (block.header(), block.hash(), block.signature().copied()),
-                // A certificate may come that makes up for them.
+                // A later certificate may make this check unnecessary.
                 Read::Header { .. } if self.level == Level::Headers => continue,
                 Read::Header {
                     header,
@@ -166,12 +165,13 @@ impl Job {
                 } => (header.as_ref(), *hash, *signature),
             };
             let known = header.kind != BlockKind::Membership && header.membership == self.in_force;
-            // Also below what was checked before: a block's hash binds its transactions, not this signature.
+            // Check this even in a resumed range: a block's hash covers its transactions, but not the proposer's
+            // signature.
             if known && claims.push(&self.membership, header, hash, signature).is_ok() {
                 claimed.push(&mut opened.signed_under);
             }
         }
-        // Where one is wrong, each is looked at again when its turn comes.
+        // If the batch fails, each signature is checked again when its block is validated.
         if claims.check().is_ok() {
             for signed_under in claimed {
                 *signed_under = Some(self.in_force);

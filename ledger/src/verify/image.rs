@@ -1,8 +1,7 @@
-//! Keeps what a copy of the chain shows of an image of the state that a node has signed: whether it is false, and whose
-//! word it is.
+//! Checking of a signed snapshot manifest against a replay of the chain, to prove that a node served a false snapshot.
 //!
-//! Invariants: the state is what the replay makes of blocks that were found good, and the key belongs to whom their
-//! membership blocks say. An image of another history, which the organisations have given up, accuses nobody.
+//! The true state comes from replaying validated blocks, and the signer's identity from their membership blocks. A
+//! snapshot of another chain, such as one discarded by a forced recovery, proves nothing against its signer.
 
 use super::Audit;
 use super::report::VerifyError;
@@ -10,18 +9,18 @@ use crate::evidence::Guilty;
 use crate::membership::Membership;
 use crate::snapshot::{Image, SignedManifest};
 
-/// What a chain shows of an image.
+/// The result of checking a signed snapshot against a chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ImageVerdict {
-    /// It is not the state after that block.
+    /// The snapshot is not the state after its block, and this node signed it.
     False(Box<Guilty>),
-    /// It is.
+    /// The snapshot matches the replayed state.
     True,
-    /// The chain has another block there, or ends before, or no node has that key.
+    /// Undecided: the chain does not contain the snapshot's block, or no node has the signer's key.
     Open,
 }
 
-/// An image that is looked into while the chain is verified.
+/// A signed snapshot that is checked while the chain is verified.
 pub(super) struct Suspect {
     signed: SignedManifest,
     signer: Option<Guilty>,
@@ -53,7 +52,7 @@ impl Suspect {
 }
 
 impl Audit<'_> {
-    /// The tip may be the block after which the state is said to be that of the image.
+    /// Compares the snapshot with the replayed state, if the tip is the snapshot's block.
     pub(super) fn look_at_image(&mut self) -> Result<(), VerifyError> {
         let Some(suspect) = &mut self.image else {
             return Ok(());

@@ -1,9 +1,8 @@
-//! Keeps the verification of a copy that lacks bodies, and knows it: its node passed over them, or has pruned them.
+//! Verification of a copy that lacks old bodies because of pruning or an unfinished backfill.
 //!
-//! Invariants: every header, certificate and membership is judged as in any copy, and every body that is there; of the
-//! votes that went with other bodies a certificate must take the place; results must form the chain that headers name,
-//! and the state must have the digest that one names. Without the first block nothing can be replayed, so what that
-//! leaves open is said in words ([`Report::unchecked`](super::Report)).
+//! Headers, certificates, memberships and the remaining bodies are verified as usual. A certificate must stand in for
+//! the election votes in absent bodies. Such a chain cannot be replayed, so the results chain and the state digest are
+//! compared with the commitments in the headers instead. The report lists what remains unchecked.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
@@ -22,7 +21,7 @@ use crate::store::Gap;
 use crate::store::record::{Family, ResultsRecord, decode_results_record, height_key, meta};
 use crate::transaction::SignedTransaction;
 
-/// What a copy says that it has not.
+/// The ranges of bodies that a copy declares absent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Absent {
     gap: Option<Gap>,
@@ -30,7 +29,8 @@ pub(super) struct Absent {
 }
 
 impl Absent {
-    /// As the copy says. Where all blocks are here nothing is absent: a mark alone must not keep them from a replay.
+    /// Reads the copy's gap and pruning markers. They are ignored if no body is actually missing, so that a forged
+    /// marker alone cannot prevent a replay.
     pub(super) fn of(copy: &Copy) -> Self {
         let gap = copy.get(Family::Meta, meta::GAP).ok().flatten();
         let said = Self {
@@ -51,7 +51,7 @@ impl Absent {
         }
     }
 
-    /// Whether the copy has everything, as it says.
+    /// Whether no bodies are absent.
     pub(super) fn is_none(&self) -> bool {
         self.gap.is_none() && self.pruned == Height::ZERO
     }
@@ -62,7 +62,7 @@ impl Absent {
         height < self.pruned || self.gap.is_some_and(passed_over)
     }
 
-    /// What cannot be checked for want of it.
+    /// Describes, for the report, what cannot be checked without the absent bodies.
     pub(super) fn words(&self) -> Vec<String> {
         let mut words = Vec::new();
         if let Some(Gap { first, last }) = self.gap {
@@ -78,15 +78,15 @@ impl Absent {
             ));
         }
         if !words.is_empty() {
-            let replay = "the chain could not be replayed from its beginning: rights, results and histories were \
-                          compared with nothing but what the headers name";
+            let replay = "the chain could not be replayed from its beginning: permissions, results and key histories \
+                 were only checked against the commitments in the headers";
             words.push(replay.to_owned());
         }
         words
     }
 }
 
-/// Judges the results of a block that is there: they must lead from those below to the stored ones.
+/// Checks that a block's stored outcomes extend the previous height's results chain to the stored value.
 pub(super) fn results(copy: &Copy, block: &Block) -> Option<Finding> {
     let height = block.header().height;
     let below = stored(copy, height.previous()?)?;
@@ -96,7 +96,7 @@ pub(super) fn results(copy: &Copy, block: &Block) -> Option<Finding> {
         return (height <= executed).then(|| Kind::MissingRecord.at_height(height, "its results record is missing"));
     };
     if found.outcomes.len() != block.transactions().len() {
-        return wrong("has another number of results than the block has transactions");
+        return wrong("has a different number of results than the block has transactions");
     }
     let ids = block.transactions().iter().map(SignedTransaction::id);
     let results = ids
@@ -106,23 +106,24 @@ pub(super) fn results(copy: &Copy, block: &Block) -> Option<Finding> {
     if chain == found.executed.results_chain {
         None
     } else {
-        wrong("does not follow on the one below it")
+        wrong("does not extend the results chain of the previous block")
     }
 }
 
-/// Judges the quadruple that a header names, where the copy has results of that height.
+/// Checks a header's execution commitment against the copy's results at that height, if it has any.
 pub(super) fn named(copy: &Copy, header: &Header) -> Option<Finding> {
     let found = stored(copy, header.executed.height)?;
     (found.executed != header.executed).then(|| {
         let detail = format!(
-            "what it names for height {} is not what is stored there",
+            "its execution commitment for height {} does not match the stored results",
             header.executed.height
         );
         Kind::WrongExecuted.at_height(header.height, detail)
     })
 }
 
-/// Judges the state as a whole; answers with what remains open.
+/// Checks the state's digest against the stored one and against the headers. Returns a note for the report if no header
+/// commits to it.
 pub(super) fn state(copy: &Copy, chain: &dyn Ancestors, tip: &ChainTip, findings: &mut Findings) -> Option<String> {
     let executed: Executed = codec::decode(&copy.get(Family::Meta, meta::EXECUTED).ok()??, 256).ok()?;
     let records = |family| copy.cursor(family).map(Cursor::records);
@@ -135,7 +136,8 @@ pub(super) fn state(copy: &Copy, chain: &dyn Ancestors, tip: &ChainTip, findings
         Ok(Err(finding)) => findings.push(finding),
         Err(flaw) => findings.push(Kind::DamagedDatabase.at(Place::Copy, format!("the state cannot be read: {flaw}"))),
     }
-    // The first header that names this height or a later one; or one that names the last change below it.
+    // Find a header that commits to this height. Failing that, an earlier commitment will do if only empty blocks
+    // follow it.
     let mut height = executed.height.next();
     while let Some((_, header)) = chain.header(height) {
         if header.executed.height == executed.height {
@@ -151,7 +153,8 @@ pub(super) fn state(copy: &Copy, chain: &dyn Ancestors, tip: &ChainTip, findings
     while height > last.executed.height {
         if chain.header(height)?.1.has_transactions() {
             return Some(format!(
-                "the state is that after block {}, and no header names its digest yet: it was compared with nothing",
+                "the state after block {}: no header commits to its digest yet, so it could not be checked \
+                     against the chain",
                 executed.height
             ));
         }
@@ -160,8 +163,8 @@ pub(super) fn state(copy: &Copy, chain: &dyn Ancestors, tip: &ChainTip, findings
     judge(last.executed.state_digest, &executed, findings)
 }
 
-/// Headers without bodies go up to `bare`, and no certificate as far: who was elected there has shown no votes, so a
-/// single voter could have written them.
+/// Reports header-only blocks up to `bare` that no certificate covers. Without the election votes, a single voter could
+/// have forged them. This is a finding if the network makes certificates, and otherwise a returned note.
 pub(super) fn not_certified(bare: Height, membership: &Membership, findings: &mut Findings) -> Option<String> {
     if membership.parameters.certificates {
         let detail = "its body is missing, and no certificate shows that its header is final";
@@ -176,7 +179,7 @@ pub(super) fn not_certified(bare: Height, membership: &Membership, findings: &mu
 
 fn judge(named: Hash, executed: &Executed, findings: &mut Findings) -> Option<String> {
     if named != executed.state_digest {
-        let detail = "the state after it is not the one that a header names";
+        let detail = "the stored state after this block does not match the digest in the headers";
         findings.push(Kind::WrongExecuted.at_height(executed.height, detail));
     }
     None

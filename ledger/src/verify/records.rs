@@ -1,8 +1,7 @@
-//! Keeps the comparison of stored records with those that replaying the chain gives, and the check of the others.
+//! Comparison of a copy's derived records with the replay's, and checks of its other metadata.
 //!
-//! Invariants: both sides are read in the order of their keys, so memory does not grow with the data; a record that
-//! follows from the chain is equal byte for byte or it is a finding. What a node promised follows from nothing: only
-//! its form is checked.
+//! Both sides are read in key order, so memory use does not grow with the data. Derived records must match byte for
+//! byte. Raft's durable state cannot be derived from the chain, so only its encoding is checked.
 
 use std::cmp::Ordering;
 
@@ -16,7 +15,7 @@ use crate::state::StateKey;
 use crate::store::record::{self, Family, SignedRecord, VoteRecord, meta};
 use crate::store::{Gap, Known, Record, Records};
 
-/// Families that follow from the chain alone, in the order in which they are compared.
+/// The column families that are derived from the chain alone, in the order in which they are compared.
 pub(super) const DERIVED: [Family; 8] = [
     Family::Results,
     Family::State,
@@ -28,10 +27,10 @@ pub(super) const DERIVED: [Family; 8] = [
     Family::Pieces,
 ];
 
-/// Records of `meta` that follow from the chain alone.
+/// The keys in `meta` that are derived from the chain alone.
 const DERIVED_META: [&[u8]; 3] = [meta::EXECUTED, meta::LATTICE, meta::FRONTIER];
 
-/// Findings, up to a number.
+/// A list of findings that ignores additions beyond a maximum.
 pub(super) struct Findings {
     list: Vec<Finding>,
     max: usize,
@@ -65,7 +64,7 @@ impl Findings {
     }
 }
 
-/// Compares a derived family.
+/// Compares one derived column family of the copy with the replay.
 pub(super) fn compare(
     copy: &Copy,
     replay: Known<'_>,
@@ -135,8 +134,8 @@ fn step(found: &Cursor<'_>, expected: Option<&Record>, family: Family) -> Result
     })
 }
 
-/// Whether a results record is the expected one but for the digest of the state, which a node does not know of heights
-/// that others have executed for it and no header names.
+/// Whether a results record is as expected, except for a zero state digest and state root. Backfill leaves those zero
+/// at heights that no header commits to.
 fn lacks_digest(found: &[u8], expected: &[u8]) -> bool {
     let read = |bytes| record::decode_results_record(bytes).ok();
     let (Some(found), Some(mut expected)) = (read(found), read(expected)) else {
@@ -148,10 +147,10 @@ fn lacks_digest(found: &[u8], expected: &[u8]) -> bool {
 }
 
 const MISSING: &str = "is missing";
-const EXTRA: &str = "does not follow from the chain";
-const CHANGED: &str = "is not what replaying the chain gives";
+const EXTRA: &str = "is not produced by replaying the chain";
+const CHANGED: &str = "differs from the result of replaying the chain";
 
-/// Where an iterator fails, the first key that cannot be read, or is not as it should be.
+/// After an iterator has failed, uses point lookups to find the first unreadable, missing or wrong record.
 fn first_unreadable(
     copy: &Copy,
     family: Family,
@@ -180,7 +179,7 @@ fn damaged(family: Family, at: Option<&Record>, flaw: &Flaw) -> Finding {
     }
 }
 
-/// Names a record as people know it: results by height, state and history by key, ids by themselves.
+/// Builds a finding that identifies the record in user terms: by height, state key or transaction id.
 fn finding(kind: Kind, family: Family, key: &[u8], what: &str) -> Finding {
     let unknown = || Place::Key(format!("{}/{}", family.name(), key.escape_ascii()));
     let (place, record) = match family {
@@ -202,17 +201,17 @@ fn finding(kind: Kind, family: Family, key: &[u8], what: &str) -> Finding {
         }
         Family::Recent => match record::decode_recent_key(key) {
             Ok(entry) => {
-                let what = format!("its entry in the replay memory (until {})", entry.expires_at);
+                let what = format!("its replay-protection entry (until {})", entry.expires_at);
                 (Place::Key(entry.id.to_string()), what)
             }
-            Err(_) => (unknown(), "the entry in the replay memory".to_owned()),
+            Err(_) => (unknown(), "the replay-protection entry".to_owned()),
         },
         Family::Places => {
             let place = StateKey::from_bytes(key).map_or_else(|_| unknown(), |key| Place::Key(key.to_string()));
-            (place, "its place in the state journal".to_owned())
+            (place, "its current entry in the state journal".to_owned())
         }
         Family::Journal => (unknown(), "the entry of the state journal".to_owned()),
-        Family::Pieces => (unknown(), "the piece of the state journal".to_owned()),
+        Family::Pieces => (unknown(), "the subtree of the state journal".to_owned()),
         Family::Meta | Family::Headers | Family::Bodies | Family::Certificates => (unknown(), "the record".to_owned()),
     };
     kind.at(place, format!("{record} {what}"))
@@ -225,7 +224,7 @@ pub(super) fn nothing_derived(copy: &Copy) -> bool {
     DERIVED.into_iter().all(empty) && DERIVED_META.into_iter().all(absent)
 }
 
-/// Compares the records of `meta` that follow from the chain.
+/// Compares the derived records in `meta` with the replay.
 pub(super) fn compare_meta(copy: &Copy, replay: Known<'_>, findings: &mut Findings) -> Result<(), VerifyError> {
     let mut expected = replay.records(Family::Meta).map_err(|error| scratch(&error))?;
     while let Some((key, value)) = advance(&mut expected)? {
@@ -242,7 +241,7 @@ pub(super) fn compare_meta(copy: &Copy, replay: Known<'_>, findings: &mut Findin
     Ok(())
 }
 
-/// Checks the form of the records of `meta` that a node writes for itself.
+/// Checks that the other records in `meta` are known and well-formed.
 pub(super) fn check_meta(copy: &Copy, network: NetworkId, findings: &mut Findings) {
     for key in [meta::NETWORK, meta::INCARNATION] {
         if let Ok(None) = copy.get(Family::Meta, key) {
@@ -268,10 +267,10 @@ pub(super) fn check_meta(copy: &Copy, network: NetworkId, findings: &mut Finding
 }
 
 fn judge_meta(key: &[u8], value: &[u8], network: NetworkId) -> Option<(Kind, &'static str)> {
-    const FORM: &str = "is not of its form";
+    const FORM: &str = "is malformed";
     let sound = match key {
         meta::NETWORK if value != network.0.as_bytes() => {
-            return Some((Kind::ChangedRecord, "is another network than that of the chain"));
+            return Some((Kind::ChangedRecord, "does not match the chain's network"));
         }
         meta::FORMAT | meta::NETWORK | meta::EXECUTED | meta::LATTICE | meta::FRONTIER => true,
         meta::INCARNATION => value.len() == 16,
@@ -288,7 +287,7 @@ fn judge_meta(key: &[u8], value: &[u8], network: NetworkId) -> Option<(Kind, &'s
     (!sound).then_some((Kind::ChangedRecord, FORM))
 }
 
-/// A height in `meta`, where it is there and can be read.
+/// Reads a height from `meta`. Returns `None` if it is absent or unreadable.
 pub(super) fn height_in_meta(copy: &Copy, key: &[u8]) -> Option<Height> {
     let bytes = copy.get(Family::Meta, key).ok().flatten()?;
     record::decode_height_key(&bytes).ok()

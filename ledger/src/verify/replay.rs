@@ -1,6 +1,6 @@
-//! Keeps the store into which a chain is executed again: thrown away afterwards, or kept as a node's data.
+//! The store in which a chain is executed again. It is discarded afterwards or, for an import, kept as a node's data.
 //!
-//! Invariant: it holds nothing but blocks that were found good, in order, and what follows from them.
+//! It only ever holds validated blocks, in order, and the data derived from them.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -16,22 +16,24 @@ use crate::block::{Block, Executed, Header};
 use crate::certificate::Certificate;
 use crate::store::{Counts, Executor, Known, LogChange, Store, StoreError, StoreOptions, Unread, Workers};
 
-/// The store and who executes.
+/// A store and its executor.
 pub(super) struct Replay {
     pub(super) store: Store,
     executor: Executor,
-    /// Quadruples from the height on that the last header named.
+    /// The computed execution commitments from height `named` on, which is the last height that a header committed to.
     known: VecDeque<Executed>,
     named: Height,
-    /// Who verifies has the bodies elsewhere; a node needs them.
+    /// Whether bodies are stored. A node needs them, but a verifier reads them from its source.
     keeps_bodies: bool,
-    /// What was executed before this verification began: good blocks, so their signatures were checked.
+    /// The last block executed by an earlier run, which also checked the signatures up to it.
     pub(super) checked: Checked,
 }
 
 impl Replay {
-    /// In a scratch directory: goes on with what an earlier replay has left there, where that is sound and not beyond
-    /// `last`, the height at which a copy is to be compared. Where none is, nobody asks for what execution never reads.
+    /// Opens a replay in a scratch directory. Resumes an earlier replay there if it is intact and not past `last`.
+    ///
+    /// `last` is the height at which a copy will be compared. Write-only records are checksummed if it is given, and
+    /// dropped otherwise.
     pub(super) fn scratch(dir: &Path, genesis: &Block, last: Option<Height>) -> Result<Self, VerifyError> {
         let (dir, settings) = (dir.join("replay"), settings());
         if let Some(left) = Self::left(&dir, &settings, last) {
@@ -48,13 +50,13 @@ impl Replay {
         Self::new(&dir, genesis, Incarnation::default(), &settings, unread)
     }
 
-    /// In a scratch directory, with every record.
+    /// Creates a temporary replay in `dir` that stores every record.
     pub(super) fn whole(dir: &Path, genesis: &Block) -> Result<Self, VerifyError> {
         remove(dir)?;
         Self::new(dir, genesis, Incarnation::default(), &settings(), Unread::Stored)
     }
 
-    /// What lies in `dir`. Its state must have the digest that later headers are compared with.
+    /// Reopens an earlier replay in `dir`, if it is usable. Its state is hashed again and must match its stored digest.
     fn left(dir: &Path, settings: &StoreOptions, last: Option<Height>) -> Option<Self> {
         let store = Store::open_with(dir, settings).ok()?;
         let executor = Executor::open_with(&store, Workers::new(0).ok()?).ok()?;
@@ -84,7 +86,7 @@ impl Replay {
         })
     }
 
-    /// In a directory that becomes a node's.
+    /// Creates a replay whose store becomes a node's data.
     pub(super) fn kept(dir: &Path, genesis: &Block, incarnation: Incarnation) -> Result<Self, VerifyError> {
         let kept = Self::new(dir, genesis, incarnation, &StoreOptions::default(), Unread::Stored)?;
         Ok(Self {
@@ -119,12 +121,13 @@ impl Replay {
         })
     }
 
-    /// The records that execution reads again, and what was counted of the others, where they are not stored.
+    /// Returns a reader of the derived records, and the checksums of the write-only records if those are checksummed.
     pub(super) fn known(&mut self) -> Result<(Known<'_>, Option<&Counts>), VerifyError> {
         self.executor.known().map_err(|error| scratch(&error))
     }
 
-    /// Executes blocks, and keeps the certificates of them; the findings are of headers that name another result.
+    /// Appends and executes blocks, and stores their certificates if this is an import. Returns a finding for each
+    /// header whose execution commitment differs from the replay.
     pub(super) fn execute(
         &mut self,
         blocks: &[Block],
@@ -154,19 +157,19 @@ impl Replay {
         Ok(findings)
     }
 
-    /// Ends a store that becomes a node's: all of it is on the disk then. Of others, [`Self::flush`] keeps what is to
-    /// be kept.
+    /// Makes an imported store durable. Other replays are only flushed when progress is saved.
     pub(super) fn finish(&mut self) -> Result<(), VerifyError> {
         if self.keeps_bodies { self.flush() } else { Ok(()) }
     }
 
-    /// Brings all of it to the disk.
+    /// Writes all of the replay's data to disk.
     pub(super) fn flush(&mut self) -> Result<(), VerifyError> {
         self.executor.settle().map_err(|error| scratch(&error))?;
         self.store.flush().map_err(|error| scratch(&error))
     }
 
-    /// A repeated quadruple was judged when it was first named, and the rules let it repeat only byte for byte.
+    /// Compares a header's execution commitment with the replay. A repeated commitment is skipped: the chain rules
+    /// require it to equal the one already checked.
     fn check_named(&mut self, header: &Header) -> Option<Finding> {
         let named = header.executed;
         if named.height == self.named {
@@ -180,21 +183,21 @@ impl Replay {
         let what = if known.state_digest != named.state_digest {
             "state digest"
         } else if known.results_chain != named.results_chain {
-            "link of the results chain"
+            "results chain hash"
         } else if known == &named {
             return None;
         } else {
             "state root"
         };
         let detail = format!(
-            "the {what} that it names for height {} is not what replaying gives",
+            "its {what} for height {} differs from the result of replaying the chain",
             named.height
         );
         Some(Kind::WrongExecuted.at_height(header.height, detail))
     }
 }
 
-/// Few and large tables: they are read for a short while.
+/// The options of a short-lived replay store: little memory, and no early flushes because of the WAL's size.
 fn settings() -> StoreOptions {
     StoreOptions {
         block_cache: 64 * 1024 * 1024,
@@ -204,7 +207,7 @@ fn settings() -> StoreOptions {
     }
 }
 
-/// Removes what is left of a store, where anything is.
+/// Removes a replay's directory, if it exists.
 pub(super) fn remove(dir: &Path) -> Result<(), VerifyError> {
     match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(VerifyError::Scratch(error.to_string())),

@@ -1,7 +1,6 @@
-//! Keeps what verification says: findings, the report, its progress, and why it could not begin.
+//! The options and outputs of verification: the report, its findings, progress and errors.
 //!
-//! Invariant: codes never change once published; the sentences may. A finding names a height or a key wherever the
-//! copy lets it.
+//! Finding codes are stable, but their messages may change. A finding identifies a height or a key whenever possible.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -15,24 +14,23 @@ use crate::membership::MembershipRecord;
 use crate::recovery::Recovered;
 use crate::rules::Fault;
 
-/// How much of a chain is looked at; each level proves what the ones before it prove, and more.
+/// How thoroughly a chain is verified. Each level includes the checks of the previous one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Which blocks there are: that the headers follow on each other from the genesis on, who was elected, every change
-    /// of members, and that a majority signed for the newest certified header, whose hash binds all below it. Above it,
-    /// and where a network makes no certificates, each proposer's signature. No transaction is read.
+    /// Checks the hash chain from the genesis, elections, membership changes and the newest certificate, which covers
+    /// all earlier blocks. Checks the proposer's signature on blocks that no certificate covers. Reads no transactions.
     Headers,
-    /// What was written: every transaction is the one that its header names, signed by its sender, and every
-    /// certificate is valid. None is executed: what came of them is only what the certified headers say.
+    /// Also checks every certificate, and that every transaction matches its header and is signed by its sender.
+    /// Executes nothing, so the results in the headers are not checked.
     Bodies,
-    /// What is true: all transactions are executed again, and headers, results, state, histories and indexes must be
-    /// what that gives.
+    /// Also executes every transaction, and compares the outcome with the headers and with the stored results, state,
+    /// key history and indexes.
     #[default]
     Replay,
 }
 
 impl Level {
-    /// As it is written.
+    /// The level's name on the command line and in reports.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -42,31 +40,29 @@ impl Level {
         }
     }
 
-    /// What it leaves open, in a sentence.
+    /// Describes what this level does not check.
     pub(super) const fn leaves_open(self) -> Option<&'static str> {
         match self {
-            Self::Headers => Some(
-                "transactions, results and state: the headers were read, and of the blocks only elections and changes \
-                 of members",
-            ),
+            Self::Headers => {
+                Some("transactions, results and state: only headers, elections and membership changes were read")
+            }
             Self::Bodies => Some("results and state: no transaction was executed"),
             Self::Replay => None,
         }
     }
 }
 
-/// What is asked of a verification.
+/// The options of a verification.
 #[derive(Clone, Debug)]
 pub struct VerifyOptions {
-    /// How much is looked at.
+    /// How thoroughly to verify.
     pub level: Level,
-    /// Where the replay lies, and how far the verification came: one that was interrupted goes on from there. What it
-    /// says is believed, so it must be a directory that is closed to others. Without one, a new one is made
-    /// where the system has room for such, and removed at the end.
+    /// A directory for the replay and saved progress, so that an interrupted verification can resume. Its contents are
+    /// trusted, so other users must have no access. If `None`, a temporary directory is used and removed afterwards.
     pub scratch: Option<PathBuf>,
-    /// A block that the copy must contain.
+    /// The height and hash of a block that the copy must contain.
     pub expect: Option<(Height, Hash)>,
-    /// Verification ends when it has found so much.
+    /// The maximum number of findings to report.
     pub max_findings: usize,
 }
 
@@ -81,63 +77,64 @@ impl Default for VerifyOptions {
     }
 }
 
-/// How far verification is.
+/// A progress update of a verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// What it does.
+    /// The current phase, which determines the unit of `done` and `total`.
     pub step: Step,
-    /// How many are done.
+    /// The units completed.
     pub done: u64,
-    /// How many there are, as far as is known.
+    /// The total number of units, as far as it is known.
     pub total: u64,
 }
 
-/// What verification does at the time.
+/// A phase of verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Checks and replays blocks.
+    /// Checking and replaying blocks. Progress counts blocks.
     Blocks,
-    /// Compares what follows from the chain with what is stored: counted in column families.
+    /// Comparing derived records with the replay. Progress counts column families.
     Records,
-    /// Reads the files of a backup: counted in bytes.
+    /// Reading the files of a backup. Progress counts bytes.
     Files,
 }
 
-/// What was found out about a copy.
+/// The result of verifying a chain or a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// How much was looked at.
+    /// The level of the verification.
     pub level: Level,
-    /// Height of the last block that was found good.
+    /// The height of the last valid block.
     pub height: Height,
-    /// Its hash.
+    /// The hash of the last valid block.
     pub tip: Hash,
-    /// Transactions up to there.
+    /// The number of transactions up to that block.
     pub transactions: u64,
-    /// Up to here an earlier verification had checked signatures and executed transactions; zero where there was none.
+    /// The height up to which the work of an earlier run was reused, or zero.
     pub resumed: Height,
-    /// Height that the copy has executed; zero where it has executed nothing.
+    /// The height up to which the copy has executed the chain, or zero.
     pub executed: Height,
     /// Height that the copy knows to be committed.
     pub committed: Height,
     /// Height of the newest certificate, if there is one.
     pub certified: Option<Height>,
-    /// Where the chain goes on by the organisations' decision alone, in order: a certificate above one of them proves
-    /// nothing of what was lost there.
+    /// The forced recoveries in the chain, in order. At each, the chain continues on the organisations' authority
+    /// alone, and later certificates prove nothing about blocks that were lost there.
     pub recoveries: Vec<Recovered>,
-    /// All that is wrong; chain before state, and by height or key within.
+    /// The problems found. Those in the chain come before those in stored records, each group by height or key.
     pub findings: Vec<Finding>,
-    /// Blocks with transactions above the newest certified one: the word of those who proposed them is all that stands
-    /// for them. None are counted where the network makes no certificates.
+    /// The number of blocks with transactions above the newest certificate, for which only their proposer's signature
+    /// vouches. Zero if the network makes no certificates.
     pub on_trust: u64,
-    /// Whether the copy lacks blocks that this level looks at, and says so itself: then it proves less.
+    /// Whether this level needs bodies that the copy has pruned or not backfilled yet, so that verification is
+    /// incomplete.
     pub partial: bool,
-    /// What could not be checked, in sentences: of a copy that has everything, nothing.
+    /// Descriptions of what was not checked, because of the level or because the copy lacks data.
     pub unchecked: Vec<String>,
 }
 
 impl Report {
-    /// Before anything was looked at.
+    /// The report before any block is verified.
     pub(super) const fn empty(level: Level) -> Self {
         Self {
             level,
@@ -156,7 +153,7 @@ impl Report {
         }
     }
 
-    /// Of a copy of which nothing can be checked.
+    /// The report for a copy that was rejected before any block was verified.
     pub(crate) fn refused(level: Level, findings: Vec<Finding>) -> Self {
         Self {
             findings,
@@ -164,7 +161,7 @@ impl Report {
         }
     }
 
-    /// Takes note of blocks that were found good.
+    /// Adds validated blocks to the transaction count, the certified height and the list of recoveries.
     pub(super) fn count(&mut self, blocks: &[Block]) {
         for block in blocks {
             let count = u64::try_from(block.transactions().len()).unwrap_or(u64::MAX);
@@ -174,13 +171,13 @@ impl Report {
         }
     }
 
-    /// Whether nothing is wrong.
+    /// Whether there are no findings.
     #[must_use]
     pub fn ok(&self) -> bool {
         self.findings.is_empty()
     }
 
-    /// How many blocks follow on the newest certified one.
+    /// The number of blocks above the newest certified one, or of all blocks if none is certified.
     #[must_use]
     pub fn not_certified(&self) -> u64 {
         match self.certified {
@@ -189,7 +186,7 @@ impl Report {
         }
     }
 
-    /// How many blocks were checked as chain only: the copy has not executed them, so it has no state to compare.
+    /// The number of blocks that the copy has not executed, and for which it has no state to compare.
     #[must_use]
     pub fn not_executed(&self) -> u64 {
         self.height.since(self.executed)
@@ -202,7 +199,7 @@ impl Report {
     }
 }
 
-/// The height of the newest certificate in a block that was found good.
+/// The greatest height certified by a certificate inside this validated block.
 fn certified_by(block: &Block) -> Option<Height> {
     let carried = block.body().certificate.as_ref().map(|certificate| certificate.height);
     let of_final = match &block.body().items {
@@ -215,19 +212,19 @@ fn certified_by(block: &Block) -> Option<Height> {
     carried.max(of_final)
 }
 
-/// One thing that is wrong.
+/// A problem that verification found in the chain or the copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// Where.
+    /// The block, record or file that is affected.
     pub place: Place,
-    /// Stable code: those of [`crate::rules::Fault::code`] and of [`Kind`].
+    /// A stable code: that of a broken chain rule, or a [`FindingKind::code`].
     pub kind: &'static str,
-    /// What is wrong, in a sentence.
+    /// A human-readable description.
     pub detail: String,
 }
 
 impl Finding {
-    /// Of a rule that a block breaks.
+    /// The finding for a block that breaks a chain rule.
     pub(super) fn broken(height: Height, fault: &Fault) -> Self {
         Self {
             place: Place::Height(height),
@@ -236,7 +233,7 @@ impl Finding {
         }
     }
 
-    /// The height, where the finding is about a block.
+    /// The height, if the finding is about a block.
     #[must_use]
     pub const fn height(&self) -> Option<Height> {
         match &self.place {
@@ -245,7 +242,7 @@ impl Finding {
         }
     }
 
-    /// The key, where the finding is about a record.
+    /// The key, if the finding is about a record.
     #[must_use]
     pub fn key(&self) -> Option<&str> {
         match &self.place {
@@ -269,9 +266,9 @@ impl fmt::Display for Finding {
 /// What a finding is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// A block, or the results of one.
+    /// A block, or its results.
     Height(Height),
-    /// A record: `namespace/key` of the state, the id of a transaction, or `meta/` and a name.
+    /// A record: `namespace/key` in the state, a transaction id, or a column family and key such as `meta/format`.
     Key(String),
     /// A file of a backup.
     File(String),
@@ -279,49 +276,49 @@ pub enum Place {
     Copy,
 }
 
-/// Kinds of findings that are not a broken rule of the chain.
+/// The kinds of findings other than broken chain rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The copy is of another network than the genesis file.
+    /// The copy belongs to a different network than the genesis file.
     WrongNetwork,
-    /// The genesis file is not the one that this network was made from.
+    /// The genesis file shares node keys with the copy's network, but is not the file that founded it.
     WrongGenesis,
-    /// The copy's parts disagree about its end, or blocks are missing.
+    /// Blocks are missing, or the copy's records disagree about where the chain ends.
     Truncated,
     /// The copy ends before the expected block.
     Cut,
-    /// The copy has another block in the place of the expected one.
+    /// The copy has a different block at the expected block's height.
     UnexpectedBlock,
-    /// Another chain has another block there, and both shall be final.
+    /// Two chains have different blocks at this height, and both claim to be final.
     Fork,
-    /// A header, a body or their bond is damaged.
+    /// A header or body is corrupt, or they do not match each other.
     DamagedBlock,
-    /// A header names another result than replaying gives.
+    /// A header's execution commitment differs from the replay or from the stored data.
     WrongExecuted,
-    /// A record that follows from the chain is not there.
+    /// A record that the copy should have is missing.
     MissingRecord,
-    /// A record that does not follow from the chain.
+    /// The copy has a record that it should not have.
     ExtraRecord,
-    /// A record differs from what follows from the chain.
+    /// A record does not have the expected value.
     ChangedRecord,
-    /// A certificate beside the chain is not valid.
+    /// A separately stored certificate is invalid.
     WrongCertificate,
-    /// A header stands there without its body, and no certificate shows it to be final.
+    /// A block's body is absent, and no certificate proves its header final.
     NotCertified,
     /// The database cannot read its own files.
     DamagedDatabase,
-    /// A backup has no manifest, not a whole one, or one that says something else than its store.
+    /// A backup's manifest is missing or incomplete, or does not match its store.
     WrongManifest,
-    /// A file of a backup is not there.
+    /// A file listed in a backup's manifest is missing.
     MissingFile,
-    /// A file in a backup that its manifest does not name.
+    /// A backup has a file that its manifest does not list.
     ExtraFile,
-    /// A file of a backup is not as it was.
+    /// A file of a backup has a different size or hash than its manifest says.
     ChangedFile,
 }
 
 impl Kind {
-    /// Stable code.
+    /// The stable code that reports use for this kind.
     #[must_use]
     pub const fn code(self) -> &'static str {
         match self {
@@ -363,7 +360,7 @@ impl Kind {
     }
 }
 
-/// Why a copy was not verified at all.
+/// Why verification could not be carried out.
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
     /// There is no data in the directory.
@@ -378,52 +375,52 @@ pub enum VerifyError {
     Forbidden {
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The error message from the system.
         reason: String,
     },
-    /// A node is running on it.
+    /// A running node is using the directory.
     #[error("{} is in use: stop the node first, or verify a copy", dir.display())]
     InUse {
         /// The directory.
         dir: PathBuf,
     },
-    /// The data are of another generation of this program.
+    /// The copy has a format version that this program does not support.
     #[error("{} has format {found}, this program verifies format {known}", dir.display())]
     Format {
         /// The directory.
         dir: PathBuf,
-        /// The version that it has.
+        /// The copy's format version.
         found: u32,
-        /// The version that this program knows.
+        /// The format version that this program supports.
         known: u32,
     },
-    /// The block given as block 0 is none.
-    #[error("the genesis file makes no valid block 0: {0}")]
+    /// The given genesis block is invalid.
+    #[error("the genesis file does not produce a valid block 0: {0}")]
     Genesis(Fault),
-    /// A file is no export, or could not be read.
+    /// The file is not an export, or could not be read.
     #[error(transparent)]
     Export(crate::export::ExportError),
-    /// A file of a backup could not be read: says nothing about the backup.
+    /// A file of a backup could not be read. This says nothing about the backup's validity.
     #[error(transparent)]
     Backup(BackupError),
-    /// What lies in the scratch directory is about another chain.
+    /// The scratch directory holds progress from a different or longer chain.
     #[error(
-        "{} holds what is left of verifying another chain, or a longer one, with block {hash} at height {height}: name \
-         another directory, or remove it",
+        "{} holds progress from verifying another chain, or a longer one, with block {hash} at height \
+             {height}: use another directory, or remove it",
         dir.display()
     )]
     OtherScratch {
-        /// The directory.
+        /// The scratch directory.
         dir: PathBuf,
-        /// The last block that was verified there.
+        /// The height of the last block verified there.
         height: Height,
-        /// Its hash.
+        /// The hash of that block.
         hash: Hash,
     },
-    /// What was read once reads otherwise now.
-    #[error("the copy changed while it was verified, or its disk fails: {0}")]
+    /// A second read of the copy returned different data.
+    #[error("the copy changed during verification, or its disk is failing: {0}")]
     Changed(String),
-    /// The scratch state could not be written: says nothing about the copy.
+    /// The scratch directory or the replay in it failed. This says nothing about the copy's validity.
     #[error("the scratch directory cannot be used: {0}")]
     Scratch(String),
 }

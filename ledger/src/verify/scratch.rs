@@ -1,8 +1,7 @@
-//! Keeps the directory that verification writes into: its replay, and how far it came, where it is to go on from there.
-//! Removes what interrupted verifications left elsewhere.
+//! The scratch directory, which holds a verification's replay and saved progress, and cleanup of abandoned ones.
 //!
-//! Invariant: while its process lives, a scratch directory has a file `lock` that is locked, so a directory whose lock
-//! is free belongs to nobody. Locks end with their process, whatever ends it, and whichever container it runs in.
+//! A process holds an `flock` on the file `lock` while it uses the directory, so an unlocked directory is not in use.
+//! The lock is released however the process ends, and works across containers.
 
 use std::fs::File;
 use std::io;
@@ -17,14 +16,14 @@ use super::report::Level;
 
 const PREFIX: &str = "quipu-verify-";
 const LOCK: &str = "lock";
-/// What it says, so that no other directory is taken for one of ours.
+/// The contents of the lock file, which identify a scratch directory.
 const MARK: &str = "quipu-verify 1\n";
-/// Says how far signatures were checked,
+/// The file that records how far signatures have been checked.
 const CHECKED: &str = "checked";
-/// and begins so.
+/// The first line of that file.
 const TITLE: &str = "quipu-checked 1\n";
 
-/// A directory of this process alone.
+/// A scratch directory that this process has locked.
 pub(super) struct Scratch {
     place: Place,
     /// Held for as long as the directory is used.
@@ -32,14 +31,14 @@ pub(super) struct Scratch {
 }
 
 enum Place {
-    /// Removed when it is dropped.
+    /// Removed on drop.
     Temporary(TempDir),
-    /// Stays, and says how far a verification came.
+    /// Kept, so that a later verification can resume.
     Kept(PathBuf),
 }
 
 impl Scratch {
-    /// The directory that is given, made where there is none; else a new one where the system has room for such.
+    /// Opens or creates the `given` directory. Without one, creates a temporary directory.
     pub(super) fn open(given: Option<&Path>) -> io::Result<Self> {
         match given {
             Some(dir) => Self::at(dir),
@@ -47,20 +46,20 @@ impl Scratch {
         }
     }
 
-    /// What lies there is believed, so nobody else may write into it. Nor read it: whoever knows the key of the tallies
-    /// that are kept there can make up records that have the same one.
+    /// Opens or creates `dir`, which only the current user may access. Its contents are trusted, and include the
+    /// checksum key, with which an attacker could forge records that have a matching checksum.
     fn at(dir: &Path) -> io::Result<Self> {
         use std::os::unix::fs::{DirBuilderExt, MetadataExt};
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let found = std::fs::metadata(dir)?;
         if found.uid() != rustix::process::geteuid().as_raw() || found.mode() & 0o077 != 0 {
             return Err(io::Error::other(format!(
-                "{0} must be yours alone, for what it says is believed: close it to others with `chmod 700 {0}`, or \
-                 name a new directory",
+                "{0} must be accessible only to you, because its contents are trusted: run `chmod 700 {0}`, \
+                     or use a new directory",
                 dir.display()
             )));
         }
-        // Whatever else is there is somebody's, and would be removed.
+        // Refuse a directory with unrelated files, because verification might delete them.
         let path = dir.join(LOCK);
         let is_ours = std::fs::read_to_string(&path).is_ok_and(|text| text == MARK);
         // A new volume has `lost+found`, and a process that was killed just below leaves an empty lock file.
@@ -70,7 +69,7 @@ impl Scratch {
         };
         if !is_ours && !std::fs::read_dir(dir)?.all(|entry| entry.is_ok_and(is_harmless)) {
             return Err(io::Error::other(format!(
-                "{} has files that no verification has left there: name an empty directory, or a new one",
+                "{} contains files that do not belong to a verification: use an empty directory, or a new one",
                 dir.display()
             )));
         }
@@ -86,7 +85,7 @@ impl Scratch {
         })
     }
 
-    /// A new directory below `parent`, after the left ones there are removed.
+    /// Creates a temporary directory in `parent`, after removing abandoned ones there.
     fn new(parent: &Path) -> io::Result<Self> {
         use std::os::unix::fs::PermissionsExt;
         remove_left(parent);
@@ -95,7 +94,7 @@ impl Scratch {
             .prefix(PREFIX)
             .permissions(alone)
             .tempdir_in(parent)?;
-        // Gets its name once it is locked: else another process could find it free before.
+        // Lock the file before giving it its name, or another process could take the directory for abandoned.
         let unlocked = dir.path().join("unlocked");
         let lock = File::create(&unlocked)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
@@ -114,7 +113,7 @@ impl Scratch {
     }
 }
 
-/// Up to where signatures were checked before: the block there binds all below it.
+/// The block up to which an earlier run has checked signatures. Its hash covers all earlier blocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Checked {
     pub(super) height: Height,
@@ -122,7 +121,8 @@ pub(super) struct Checked {
 }
 
 impl Checked {
-    /// What an earlier verification of this level, or of a higher one, has left. Anything else is as nothing.
+    /// Reads the progress saved by a run at this level or a higher one. Anything else, such as a malformed file, gives
+    /// `None`.
     pub(super) fn read(scratch: &Path, level: Level) -> Option<Self> {
         let text = std::fs::read_to_string(scratch.join(CHECKED)).ok()?;
         let mut words = text.strip_prefix(TITLE)?.strip_suffix('\n')?.split(' ');
@@ -137,7 +137,7 @@ impl Checked {
         (words.next().is_none() && known? >= level).then_some(checked)
     }
 
-    /// Keeps it: what was there before stays whole until this is.
+    /// Saves the progress, replacing the previous file atomically.
     pub(super) fn write(self, scratch: &Path, level: Level) -> io::Result<()> {
         let text = format!("{TITLE}{} {} {}\n", level.name(), self.height, self.hash);
         let new = scratch.join("checked.new");
@@ -147,7 +147,7 @@ impl Checked {
     }
 }
 
-/// Removes what can be removed: that it is in the way is no reason to fail.
+/// Removes abandoned scratch directories in `parent`. Errors are ignored.
 fn remove_left(parent: &Path) {
     let Ok(entries) = std::fs::read_dir(parent) else {
         return;
@@ -162,7 +162,7 @@ fn remove_left(parent: &Path) {
 
 fn is_left(entry: &std::fs::DirEntry) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt;
-    // Of a link, its own. What other users have there is theirs to remove.
+    // Symlinks are not followed, and other users' directories are left alone.
     let found = entry.metadata()?;
     if !found.is_dir() || found.uid() != rustix::process::geteuid().as_raw() {
         return Ok(false);
@@ -214,7 +214,7 @@ mod tests {
         let theirs = dir.path().join("replay");
         std::fs::write(&theirs, "of the match").unwrap();
         let refused = Scratch::open(Some(dir.path())).err().unwrap().to_string();
-        assert!(refused.contains("name an empty directory"), "{refused}");
+        assert!(refused.contains("use an empty directory"), "{refused}");
         assert_eq!(std::fs::read_to_string(&theirs).unwrap(), "of the match");
 
         std::fs::remove_file(&theirs).unwrap();

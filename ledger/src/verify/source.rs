@@ -1,7 +1,6 @@
-//! Keeps where the blocks come from that are verified: anything that can hand them over in order, each once.
+//! The interface through which verification reads blocks, and their decoding.
 //!
-//! Invariant: nothing that a source hands over is believed: it gives bytes, to be read here and judged by the rules.
-//! Leaves what a copy keeps beside its blocks to `records`.
+//! A source is not trusted. It provides bytes, which are decoded here and then checked against the chain rules.
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
@@ -14,58 +13,59 @@ use crate::codec;
 use crate::limits::{MAX_CERTIFICATE_BYTES, MAX_HEADER_BYTES};
 use crate::store::record::decode_header_record;
 
-/// Blocks in order of height, from block 0 to the last. Nobody asks for one again.
+/// A sequence of blocks to verify. They are read once each, in order, starting at block 0.
 pub trait Source {
-    /// The block at `height`, which is one above the last that was asked for; none behind the last one.
+    /// Reads the block at `height`, which is one above the previous request. Returns `None` after the last block.
     ///
     /// # Errors
-    /// What is wrong with the source there: it ends the verification.
+    /// A finding if the source is corrupt at this height. It ends the verification.
     fn read(&mut self, height: Height) -> Result<Option<RawBlock>, Finding>;
 
-    /// [`Self::read`], but what costs time may be left for [`Packed::unpack`], which runs on all cores.
+    /// Like [`Self::read`], but may leave expensive decoding to [`PackedBlock::unpack`], which runs in parallel.
     #[doc(hidden)]
     fn read_packed(&mut self, height: Height) -> Result<Option<Packed>, Finding> {
         Ok(self.read(height)?.map(Packed::Block))
     }
 
-    /// How many blocks there are, as far as is known: for the progress only.
+    /// The number of blocks, as far as it is known. Only used to report progress.
     fn count(&self) -> u64;
 
-    /// The last block that the source itself knows to be final, where it says so: nobody has to believe it.
+    /// The last height that the source claims to be committed, or zero. The claim is not verified.
     fn committed(&self) -> Height {
         Height::ZERO
     }
 
-    /// What is wrong with the end, once [`Self::read`] has found nothing at `end`: what speaks of blocks behind it.
+    /// Called once [`Self::read`] has returned `None` at `end`. Returns findings for signs that the chain was
+    /// truncated.
     fn beyond(&mut self, end: Height) -> Vec<Finding> {
         let _ = end;
         Vec::new()
     }
 }
 
-/// A block as its source has it: bytes that nobody has looked at.
+/// An unverified block, as a source provides it.
 #[derive(Clone, Debug, Default)]
 pub struct RawBlock {
     /// The encoded header.
     pub header: Vec<u8>,
-    /// The hash that stands beside it, where one does: it must be the header's.
+    /// The hash stored with the header, if any. It must match the header.
     pub hash: Option<Hash>,
     /// The proposer's signature.
     pub signature: Option<Signature>,
-    /// The encoded body; none where the source has the header alone.
+    /// The encoded body, or `None` if the source has only the header.
     pub body: Option<Vec<u8>>,
-    /// A certificate of this very block that stands beside the chain.
+    /// A separately stored certificate of this block, if any.
     pub certificate: Option<Certificate>,
 }
 
-/// A block on its way to be read.
+/// A block that may still be in its storage encoding.
 #[doc(hidden)]
 pub enum Packed {
-    /// As a source hands it over.
+    /// Already split into its parts.
     Block(RawBlock),
-    /// As a store keeps it.
+    /// The records of a store.
     Record {
-        /// The record of its header.
+        /// The encoded header record.
         header: Vec<u8>,
         /// The encoded body.
         body: Option<Vec<u8>>,
@@ -75,7 +75,7 @@ pub enum Packed {
 }
 
 impl Packed {
-    /// The block that is to stand at `height`.
+    /// Splits the block into its parts. `height` is used in findings.
     pub(super) fn unpack(self, height: Height) -> Result<RawBlock, Finding> {
         let (header, body, certificate) = match self {
             Self::Block(raw) => return Ok(raw),
@@ -94,12 +94,12 @@ impl Packed {
             hash: Some(record.hash),
             signature: record.signature,
             body,
-            // One that cannot be read certifies nothing.
+            // An undecodable certificate counts as absent.
             certificate: certificate.and_then(|bytes| codec::decode(&bytes, MAX_CERTIFICATE_BYTES).ok()),
         })
     }
 
-    /// About how many bytes there are to be read.
+    /// The size of the body, in bytes, as an estimate of the decoding work.
     pub(super) fn size(&self) -> usize {
         let body = match self {
             Self::Block(RawBlock { body, .. }) | Self::Record { body, .. } => body,
@@ -108,9 +108,9 @@ impl Packed {
     }
 }
 
-/// Whether the header in a store's record says that its block has transactions.
+/// Whether a stored header record belongs to a transaction block.
 pub(super) fn record_is_of_transactions(record: &[u8]) -> bool {
-    // Hash and signature, then the header with its length.
+    // Skip the hash, the optional signature and the header's length prefix.
     let from = if record.get(32) == Some(&0) { 33 } else { 97 };
     record
         .get(from..)
@@ -118,24 +118,25 @@ pub(super) fn record_is_of_transactions(record: &[u8]) -> bool {
         .is_some_and(is_of_transactions)
 }
 
-/// Looks at no more than it must: decoding takes longer than everything else that one thread does with a header.
+/// Whether an encoded header belongs to a transaction block. Reads only the kind byte, because full decoding would
+/// dominate the reading thread's time.
 fn is_of_transactions(header: &[u8]) -> bool {
-    // Version and network, height and term, previous, kind.
+    // The fields are version and network, height, term, previous hash, and kind.
     let after_term = header.get(33..).and_then(after_number).and_then(after_number);
     after_term.is_some_and(|rest| rest.get(32) == Some(&1))
 }
 
-/// What follows on the number with which `bytes` begin.
+/// Skips the varint at the start of `bytes`.
 fn after_number(bytes: &[u8]) -> Option<&[u8]> {
     let last = bytes.iter().position(|byte| byte & 0x80 == 0)?;
     bytes.get(last.saturating_add(1)..)
 }
 
-/// A block that was read, and not yet judged.
+/// A block that is decoded but not yet validated.
 pub(super) enum Read {
-    /// All of it.
+    /// The header and the body.
     Whole(Block),
-    /// Its header alone.
+    /// Only the header.
     Header {
         header: Box<Header>,
         hash: Hash,
@@ -144,10 +145,10 @@ pub(super) enum Read {
 }
 
 impl RawBlock {
-    /// A block as it travels ([`Block::encode`]), taken apart.
+    /// Splits the output of [`Block::encode`] into header, signature and body, without decoding them.
     ///
     /// # Errors
-    /// Where the bytes are no such parts.
+    /// If the framing is malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, BlockError> {
         let (header, signature, body) = Block::split(bytes)?;
         Ok(Self {
@@ -158,13 +159,13 @@ impl RawBlock {
         })
     }
 
-    /// Whether its header says that it has transactions; false where it cannot be read.
+    /// Whether the header marks this as a transaction block. Returns `false` if the header is too short to tell.
     #[must_use]
     pub fn is_of_transactions(&self) -> bool {
         is_of_transactions(&self.header)
     }
 
-    /// Reads the block that is to stand at `height`.
+    /// Decodes the block, and checks its stored hash and that it belongs at `height`.
     pub(super) fn open(self, height: Height) -> Result<Read, Finding> {
         let damaged = |detail: String| Kind::DamagedBlock.at_height(height, detail);
         let hash = Hash::of(Context::Header, &[&self.header]);
@@ -186,7 +187,7 @@ impl RawBlock {
         };
         match read.header().height {
             found if found == height => Ok(read),
-            found => Err(damaged(format!("what is stored there is block {found}"))),
+            found => Err(damaged(format!("block {found} is stored at this height"))),
         }
     }
 }

@@ -1,7 +1,6 @@
-//! Keeps the threads that share the work of a verification.
+//! The thread pool of a verification.
 //!
-//! Invariant: what they make comes back in the order in which it was given out, so the verdict does not hang on who did
-//! what, or when.
+//! Callers collect results in submission order, so the report does not depend on scheduling.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
@@ -11,11 +10,11 @@ use rayon::{ThreadPool, ThreadPoolBuilder, prelude::*};
 
 use super::report::VerifyError;
 
-/// One for each core. Cheap to clone.
+/// A pool with one thread per core. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Threads(Arc<ThreadPool>);
 
-/// What one of them is making.
+/// A handle to the result of a spawned task.
 pub(super) struct Pending<T>(Receiver<T>);
 
 impl Threads {
@@ -29,26 +28,26 @@ impl Threads {
         self.0.current_num_threads()
     }
 
-    /// Has it made while the caller does something else.
+    /// Runs `make` in the background.
     pub(super) fn begin<T: Send + 'static>(&self, make: impl FnOnce() -> T + Send + 'static) -> Pending<T> {
         let (done, answer) = mpsc::channel();
         self.0.spawn(move || {
-            // Nobody waits for it where the verification has ended.
+            // The receiver is gone if the verification has already ended.
             let _ = done.send(make());
         });
         Pending(answer)
     }
 
-    /// What `work` makes of each item, in order.
+    /// Applies `work` to the items in parallel, and returns the results in order.
     pub(super) fn each<I: Send, T: Send>(&self, items: Vec<I>, work: impl Fn(I) -> T + Sync + Send) -> Vec<T> {
         self.0.install(|| items.into_par_iter().map(work).collect())
     }
 }
 
 impl<T> Pending<T> {
-    /// Waits for it.
+    /// Blocks until the task has finished.
     pub(super) fn take(self) -> Result<T, VerifyError> {
-        let lost = |_| VerifyError::Scratch("a thread that shares the work has ended".to_owned());
+        let lost = |_| VerifyError::Scratch("a verification thread exited unexpectedly".to_owned());
         self.0.recv().map_err(lost)
     }
 }

@@ -1,7 +1,7 @@
-//! Keeps the headers and memberships that verification has passed: what a certificate of an earlier block is judged by.
+//! The headers and memberships validated so far, which are needed to verify certificates of earlier blocks.
 //!
-//! Invariants: only what was found good is here, and no source is asked for it again. Memory does not grow with the
-//! chain, but for the place of each membership: older ones and their headers lie in files that nobody else has.
+//! They are kept here so that the source is read only once. Older ones spill into anonymous temporary files, so memory
+//! grows only by one file offset per membership.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -19,29 +19,29 @@ use crate::codec;
 use crate::membership::Membership;
 use crate::rules::{Ancestors, ChainTip};
 
-/// Room for a header in the file: the longest has 318 bytes.
+/// The bytes reserved for each header in the file. The longest header has 318.
 const SLOT: u16 = 320;
-/// Headers that stay in memory at least: certificates are mostly of one of these.
+/// The minimum number of headers kept in memory. Most certificates refer to one of them.
 const RECENT: u16 = 1024;
 
-/// The way behind the tip.
+/// The validated chain up to the tip.
 pub(super) struct Trail {
-    /// Headers below `first`, each in a slot of its own.
+    /// The headers below `first`, at fixed offsets.
     file: File,
     first: Height,
-    /// From `first` to the tip.
+    /// The headers from `first` to the tip.
     recent: VecDeque<(Hash, Header)>,
     memberships: Memberships,
     failure: Failure,
 }
 
-/// Every membership so far. A large one has megabytes, and each new member makes another.
+/// Every membership so far, in a file. One can take megabytes, and each added member creates another.
 struct Memberships {
     file: File,
-    /// Where each lies in the file, and how long it is.
+    /// The offset and length of each membership in the file, by height.
     places: BTreeMap<Height, (u64, usize)>,
     end: u64,
-    /// The one that was needed last: certificates that follow on each other are mostly of one.
+    /// The last membership used. Consecutive certificates usually share one.
     last: RefCell<(Height, Arc<Membership>)>,
     failure: Failure,
 }
@@ -50,7 +50,7 @@ struct Memberships {
 type Failure = RefCell<Option<io::Error>>;
 
 impl Trail {
-    /// Begins at a tip: block 0. The files are made in `scratch`, and have no names.
+    /// Starts with block 0, and creates the temporary files in `scratch`.
     pub(super) fn new(scratch: &Path, genesis: &ChainTip) -> io::Result<Self> {
         let mut trail = Self {
             file: tempfile::tempfile_in(scratch)?,
@@ -63,13 +63,13 @@ impl Trail {
         Ok(trail)
     }
 
-    /// Fails if a read from the scratch directory has failed, which may have made a sound block look wrong.
+    /// Fails if a read from the scratch directory has failed, which may have made a valid block look invalid.
     pub(super) fn check(&self) -> io::Result<()> {
         let failure = self.failure.take().or_else(|| self.memberships.failure.take());
         failure.map_or(Ok(()), Err)
     }
 
-    /// Takes note of a block that was found good.
+    /// Adds a validated block.
     pub(super) fn extend(&mut self, tip: &ChainTip) -> io::Result<()> {
         if tip.header().kind == Kind::Membership {
             self.memberships.push(tip.id().height, tip.membership())?;

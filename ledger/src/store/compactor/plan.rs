@@ -7,11 +7,11 @@ use rocksdb::LiveFile;
 const MIB: u64 = 1024 * 1024;
 /// A table below this weight is merged with its small neighbours.
 const SMALL: u64 = 4 * MIB;
-/// The fewest small tables that are merged at once,
+/// The minimum number of small tables merged at once.
 const MIN_RUN: usize = 8;
-/// the most,
+/// The maximum number of tables in one step.
 const MAX_RUN: usize = 1024;
-/// and their greatest total weight.
+/// The maximum total weight of small tables merged at once.
 const MAX_RUN_WEIGHT: u64 = 32 * MIB;
 /// Level-0 tables that overlap more than this weight in lower levels wait until there are [`MANY_OVERLAPPING`] of them.
 /// While old blocks are backfilled, every new table overlaps almost the whole family.

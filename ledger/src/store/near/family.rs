@@ -1,6 +1,4 @@
-//! Keeps the records of one family in memory: in order, or where they are found fastest.
-//!
-//! Invariant: whoever goes through them all gets them in order of keys, however they lie.
+//! One column family of the overlay, as an ordered map or a hash map. Iteration is in key order for both.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, HashMap};
@@ -10,11 +8,11 @@ use super::Value;
 use super::key::Key;
 use crate::store::record::Family;
 
-/// Records, and keys whose record was taken away.
+/// The values and tombstones of one column family.
 #[derive(Debug)]
 pub(super) enum Waiting {
     Ordered(BTreeMap<Key, Value>),
-    /// Where nobody asks for neighbours, and most that is asked for is not there.
+    /// For a column family that needs no predecessor lookups, and where most lookups miss.
     Scattered(HashMap<Key, Value>),
 }
 
@@ -33,7 +31,7 @@ impl Waiting {
         }
     }
 
-    /// Gives what was there.
+    /// Inserts a value or tombstone, and returns the previous one.
     pub(super) fn insert(&mut self, key: &[u8], value: Value) -> Option<Value> {
         match self {
             Self::Ordered(records) => records.insert(key.into(), value),
@@ -48,7 +46,7 @@ impl Waiting {
         }
     }
 
-    /// Takes out all from one key to before another.
+    /// Removes and returns the records with keys in `from..to`.
     pub(super) fn take(&mut self, from: &[u8], to: &[u8]) -> Vec<(Key, Value)> {
         match self {
             Self::Ordered(records) => {
@@ -64,14 +62,14 @@ impl Waiting {
         }
     }
 
-    /// The last record below a key; none where there is no order.
+    /// The last live record below `key`. Always `None` for a hash map.
     pub(super) fn below(&self, key: &[u8]) -> Option<(&[u8], &[u8])> {
         let Self::Ordered(records) = self else { return None };
         let mut below = records.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(key))).rev();
         below.find_map(|(key, value)| Some((key.borrow(), value.as_deref()?)))
     }
 
-    /// All, in order of keys.
+    /// All values and tombstones, in key order.
     pub(super) fn sorted(&self) -> Box<dyn Iterator<Item = (&[u8], &Value)> + '_> {
         match self {
             Self::Ordered(records) => Box::new(records.iter().map(|(key, value)| (key.borrow(), value))),

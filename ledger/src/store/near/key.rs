@@ -1,18 +1,18 @@
-//! Keeps keys of records as a map in memory compares them: side by side, where short ones are nearly all there are.
+//! Overlay keys. Almost all keys are short and are stored inline, so that comparing them follows no pointers.
 //!
-//! Invariant: they sort as their bytes do, which is how the database sorts them.
+//! Keys sort bytewise, as they do in RocksDB.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 
-/// Longer ones lie elsewhere: with this length, a key takes 48 bytes.
+/// The longest inline key, in bytes. With this limit the enum takes 48 bytes.
 const SHORT: usize = 46;
 
 /// The key of a record.
 #[derive(Clone, Debug)]
 pub(super) enum Key {
-    /// So many of these bytes.
+    /// The length and the buffer of an inline key.
     Short(u8, [u8; SHORT]),
     Long(Box<[u8]>),
 }
