@@ -89,7 +89,7 @@ pub(crate) struct Judged {
 
 impl Store {
     /// Reads a batch of headers from `first` up to a certified block. Returns `None` if no block within
-    /// [`MAX_HEADER_RUN`] headers has a certificate.
+    /// [`MAX_HEADER_BATCH`] headers has a certificate.
     ///
     /// # Errors
     /// If a record is corrupt.

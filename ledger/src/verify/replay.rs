@@ -21,7 +21,7 @@ pub(super) struct Replay {
     pub(super) store: Store,
     executor: Executor,
     /// The computed execution commitments from height `named` on, which is the last height that a header committed to.
-    known: VecDeque<Executed>,
+    commitments: VecDeque<Executed>,
     named: Height,
     /// Whether bodies are stored. A node needs them, but a verifier reads them from its source.
     keeps_bodies: bool,
@@ -72,11 +72,11 @@ impl Replay {
         }
         let from = checked.height.next();
         store.write_log(&[LogChange::Truncate { from }], false).ok()?;
-        let known = VecDeque::from([store.executed_at(Height::ZERO).ok()??]);
+        let commitments = VecDeque::from([store.executed_at(Height::ZERO).ok()??]);
         Some(Self {
             store,
             executor,
-            known,
+            commitments,
             named: Height::ZERO,
             keeps_bodies: false,
             checked: Checked {
@@ -107,11 +107,11 @@ impl Replay {
             .map_err(|error| VerifyError::Scratch(error.to_string()))?;
         let workers = Workers::new(0).map_err(|error| scratch(&error))?;
         let executor = Executor::open_to(&store, workers, unread).map_err(|error| scratch(&error))?;
-        let known = VecDeque::from([executor.executed()]);
+        let commitments = VecDeque::from([executor.executed()]);
         Ok(Self {
             store,
             executor,
-            known,
+            commitments,
             named: Height::ZERO,
             keeps_bodies: false,
             checked: Checked {
@@ -152,7 +152,7 @@ impl Replay {
             } else {
                 self.store.executed_at(height)
             };
-            self.known.extend(executed.map_err(|error| scratch(&error))?);
+            self.commitments.extend(executed.map_err(|error| scratch(&error))?);
         }
         Ok(findings)
     }
@@ -176,10 +176,14 @@ impl Replay {
             return None;
         }
         self.named = named.height;
-        while self.known.front().is_some_and(|known| known.height < named.height) {
-            self.known.pop_front();
+        while self
+            .commitments
+            .front()
+            .is_some_and(|known| known.height < named.height)
+        {
+            self.commitments.pop_front();
         }
-        let known = self.known.front()?;
+        let known = self.commitments.front()?;
         let what = if known.state_digest != named.state_digest {
             "state digest"
         } else if known.results_chain != named.results_chain {

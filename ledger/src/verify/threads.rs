@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
-// tidy(threads): a verdict is for one reader, and comes out the same whoever shares the work
+// tidy(threads): results are collected in order, so the report does not depend on scheduling
 use rayon::{ThreadPool, ThreadPoolBuilder, prelude::*};
 
 use super::report::VerifyError;
