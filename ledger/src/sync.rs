@@ -13,35 +13,35 @@ use crate::codec;
 use crate::limits::{MAX_BLOCK_TRANSACTIONS, MAX_HEADER_RUN};
 use crate::result::Outcome;
 
-/// Headers that follow on each other, and what shows the last of them to be final.
+/// Consecutive headers, with a certificate that proves the last one final.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderRun {
-    /// In order of height.
+    /// The headers, in ascending order of height.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_HEADER_RUN>")]
     pub links: Vec<HeaderLink>,
     /// Of the last one.
     pub certificate: Certificate,
 }
 
-/// A header as it travels ahead of its body.
+/// A signed header, sent ahead of its body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderLink {
-    /// Its encoding.
+    /// The encoded header.
     #[serde(with = "serde_bytes")]
     pub header: Vec<u8>,
-    /// The proposer's.
+    /// The proposer's signature.
     pub signature: Option<Signature>,
-    /// Of a membership block, and of no other.
+    /// The encoded body of a membership block. `None` for all other blocks.
     pub body: Option<serde_bytes::ByteBuf>,
 }
 
-/// A block with its results, as they travel.
+/// A block with its transaction outcomes, as sent during backfill.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastBlock {
-    /// `Block::encode`.
+    /// The block, as encoded by [`Block::encode`].
     #[serde(with = "serde_bytes")]
     pub block: Vec<u8>,
-    /// One for each transaction, in order.
+    /// The outcome of each transaction, in block order.
     #[serde(deserialize_with = "codec::at_most::<_, _, MAX_BLOCK_TRANSACTIONS>")]
     pub outcomes: Vec<Outcome>,
 }

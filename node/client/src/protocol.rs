@@ -84,7 +84,6 @@ pub enum Call {
         /// Its expiry, where the asker has the signed transaction: only then *never* can be answered.
         expires_at: Option<TimeMs>,
     },
-    /// The value of a key.
     Get {
         /// Where.
         namespace: Namespace,
