@@ -1,7 +1,7 @@
-//! Finds two nodes with one address in a change of membership.
+//! Check that a membership change does not give two nodes the same address.
 //!
-//! This is no rule of the chain, because existing chains may contain such a pair. The command line and the leader
-//! refuse a change that would add one.
+//! This is not a block validity rule, because existing chains may contain such a pair. The command line and the leader
+//! reject a change that would add one.
 
 use std::net::SocketAddr;
 
@@ -9,17 +9,17 @@ use quipu_ledger::membership::{Membership, Node};
 
 /// A change would give two nodes the same address, and only one of them could be reached there.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("node '{node}' would have the address {address}, which node '{other}' has too; give each node its own")]
+#[error("node '{node}' would have the same address ({address}) as node '{other}'; give each node its own address")]
 pub struct SharedAddress {
     node: String,
     other: String,
     address: String,
 }
 
-/// Checks that no node that is new in `after`, or has a new address there, shares that with another node.
+/// Checks that no node that `after` adds or moves to a new address shares its address with another node.
 ///
 /// # Errors
-/// The first such node.
+/// Returns the first such node, together with the node it collides with.
 pub fn check_distinct(before: &Membership, after: &Membership) -> Result<(), SharedAddress> {
     let has_moved = |node: &&Node| before.node(node.slot).is_none_or(|old| old.address != node.address);
     for node in after.nodes.iter().filter(has_moved) {
@@ -35,7 +35,8 @@ pub fn check_distinct(before: &Membership, after: &Membership) -> Result<(), Sha
     Ok(())
 }
 
-/// One spelling for each address. Names are not resolved: they may mean something else on another machine.
+/// Normalises an address for comparison. Host names are not resolved, because they may resolve differently on another
+/// machine.
 fn canonical(address: &str) -> String {
     let address = address.to_ascii_lowercase();
     match (address.parse::<SocketAddr>(), address.strip_prefix("localhost:")) {

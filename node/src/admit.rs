@@ -1,8 +1,11 @@
-//! Keeps admission: what is refused at the door, and the verification of signatures in batches. One thread.
+//! Admission of submitted transactions: the checks between the ingress queue and the mempool. One thread runs them, and
+//! verifies signatures in batches.
 //!
-//! The checks run in a fixed order: size, network, known id, expiry, rights, signature. See `docs/architecture.md`,
-//! "The path of a transaction".
-//! Invariant: only a `VerifiedTransaction` goes on. Rights are decided at execution; here they are early advice.
+//! The checks run in a fixed order: size, network, known id, expiry, permissions, signature. See
+//! `docs/architecture.md`, "The path of a transaction".
+//!
+//! Invariant: only a `VerifiedTransaction` is passed on. The permission check here is advisory: execution repeats it
+//! and has the final say.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,38 +27,40 @@ use crate::stages::Stages;
 use crate::status::SharedStatus;
 use crate::verified::VerifiedMemory;
 
-/// Transactions that were let in together.
+/// A batch of transactions that passed admission.
 #[derive(Debug)]
 pub struct Admitted {
-    /// Each with whoever brings it.
+    /// The transactions, each with the client or peer that submitted it.
     pub transactions: Vec<(VerifiedTransaction, Bringer)>,
-    /// When.
+    /// When the batch passed admission.
     pub since: Instant,
 }
 
-/// Decides who may come in.
+/// The admission thread: takes transactions from the ingress queue, checks them and sends the valid ones to the event
+/// loop.
 pub struct Admitter {
-    /// Index of executed transactions.
+    /// The store, whose transaction index shows which transactions were already executed.
     pub store: Store,
-    /// Who may send.
+    /// The committed membership, which says who may submit transactions.
     pub members: Members,
-    /// Time of the last executed block, among others.
+    /// The node's status, for the current time and the time of the last executed block.
     pub status: Arc<SharedStatus>,
-    /// Where verdicts are remembered.
+    /// Verifies signatures and caches the valid ones.
     pub verified: Arc<VerifiedMemory>,
-    /// Where admitted ones go. It takes few batches, and none while the replica has enough: then the door fills.
+    /// The channel to the event loop. It holds only a few batches and is rarely drained while the replica is at its
+    /// limit, so backpressure reaches the ingress queue.
     pub admitted: Sender<Admitted>,
-    /// Where times are counted.
+    /// The latency histograms in which admission times are recorded.
     pub stages: Arc<Stages>,
 }
 
 impl Admitter {
-    /// Serves the queue until its senders are gone.
+    /// Processes batches until the ingress queue's senders or the event loop are gone.
     pub fn run(&self, inside: &Inside) {
         while self.serve(inside) {}
     }
 
-    /// Waits for a batch and lets it in; `false` once no more can come, or nobody takes what is admitted.
+    /// Waits for one batch and processes it. Returns `false` if the ingress queue is closed or the event loop is gone.
     pub fn serve(&self, inside: &Inside) -> bool {
         let Some(batch) = inside.batch() else {
             return false;
@@ -68,12 +73,12 @@ impl Admitter {
         }
         let transactions = self.admit(batch, inside);
         self.stages.admission.served(begun, count);
-        // From here on they wait for the replica, and that is counted there.
+        // Waiting time from here on is recorded as queueing for the replica stage.
         let since = Instant::now();
         transactions.is_empty() || self.admitted.send(Admitted { transactions, since }).is_ok()
     }
 
-    /// Checks a batch: answers those that are refused, and gives the others.
+    /// Checks a batch, responds to the transactions that fail, and returns the rest.
     fn admit(&self, batch: Vec<Admission>, inside: &Inside) -> Vec<(VerifiedTransaction, Bringer)> {
         let (transactions, waiting) = self.check_all(batch);
         let verdicts = self.verified.verify_all(transactions);
@@ -92,7 +97,8 @@ impl Admitter {
         transactions
     }
 
-    /// All checks but the signature: answers those that fail one, and gives the others with whoever brings them.
+    /// Runs every check except the signature check. Responds to the transactions that fail, and returns the rest with
+    /// their submitters.
     fn check_all(&self, batch: Vec<Admission>) -> (Vec<SignedTransaction>, Vec<Bringer>) {
         let rules = Rules {
             network: self.store.network(),
@@ -105,14 +111,16 @@ impl Admitter {
             .iter()
             .map(|(transaction, _)| Remembered::of(transaction))
             .collect();
-        // Where that fails, each is looked for by itself: only those hear of the damage whom it concerns.
+        // If the batch lookup fails, look up each transaction separately, so that only the affected clients see the
+        // store error.
         let executed = self.store.were_executed(&ids).unwrap_or_else(|_| vec![true; ids.len()]);
         let check =
             |((transaction, bringer), executed)| unless_refused(self.check(&rules, transaction, executed), bringer);
         read.into_iter().zip(executed).filter_map(check).unzip()
     }
 
-    /// What the store does not show yet, the replica finds or execution.
+    /// Checks one decoded transaction, looking it up in the index if `executed` is set. Duplicates that are not in the
+    /// store yet are caught later, by the replica or during execution.
     fn check(
         &self,
         rules: &Rules<'_>,
@@ -124,7 +132,8 @@ impl Admitter {
             found.map_err(|error| unreadable(&error))
         });
         checked.map_err(|refusal| match *refusal {
-            // It may have been executed before this node came: others know.
+            // If this node lacks part of the history, the transaction may have been executed there. Respond with
+            // "unavailable", so that the client asks another node.
             Answer::Rejected(Rejection::Expired { .. }) => match self.store.check_known(Height::ZERO, Height(u64::MAX))
             {
                 Err(error) => Box::new(Answer::Unavailable(unreadable(&error))),
@@ -135,7 +144,7 @@ impl Admitter {
     }
 }
 
-/// Answers whoever brings a transaction that is refused.
+/// Returns a transaction that passed a check, or responds to its submitter if it failed.
 fn unless_refused(
     checked: Result<SignedTransaction, Box<Answer>>,
     bringer: Bringer,
@@ -149,22 +158,22 @@ fn unless_refused(
     }
 }
 
-/// What is refused at the door, but for the signature.
+/// The admission checks, except for signature verification.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules<'a> {
-    /// This network.
+    /// The id of this network.
     pub network: NetworkId,
-    /// Who may send.
+    /// The membership that defines the members, their permissions and the maximum transaction lifetime.
     pub membership: &'a Membership,
-    /// The node's clock, or the last executed block's time where that is later.
+    /// The node's current time, or the time of the last executed block if that is later.
     pub now: TimeMs,
 }
 
 impl Rules<'_> {
-    /// Reads a transaction of this network: all that its bytes alone decide.
+    /// Decodes a transaction and checks that it is for this network. These checks depend only on its bytes.
     ///
     /// # Errors
-    /// The refusal for its client.
+    /// Returns the rejection to send to the client.
     pub fn read(&self, bytes: Vec<u8>) -> Result<SignedTransaction, Box<Answer>> {
         let transaction = SignedTransaction::decode(bytes).map_err(|error| reject(refused(error)))?;
         let body = transaction.body();
@@ -177,10 +186,11 @@ impl Rules<'_> {
         Ok(transaction)
     }
 
-    /// Checks what [`Self::read`] gave; `find` says what is recorded of one that was executed before.
+    /// Checks the id, expiry and permissions of a transaction returned by [`Self::read`]. `find` looks up the status of
+    /// a transaction that was already executed.
     ///
     /// # Errors
-    /// The answer for its client: a refusal, or the recorded result.
+    /// Returns the response to send to the client: a rejection, the recorded result, or the error from `find`.
     pub fn check(
         &self,
         transaction: SignedTransaction,
@@ -221,10 +231,10 @@ fn unreadable(error: &StoreError) -> Unavailable {
     }
 }
 
-/// Where a transaction stands, from the index.
+/// Looks up the position and outcome of an executed transaction in the transaction index.
 ///
 /// # Errors
-/// Where the store cannot be read.
+/// Fails if the store cannot be read.
 pub fn find(store: &Store, id: TransactionId) -> Result<Option<Receipt>, StoreError> {
     let Some(found) = store.view()?.transaction(id)? else {
         return Ok(None);

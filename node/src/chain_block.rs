@@ -1,7 +1,8 @@
-//! Keeps the joint between `ledger` and `consensus`: a ledger block as the engine orders it and as peers exchange it.
+//! Adapter between the `ledger` and `consensus` crates: a ledger block as the Raft engine orders it and as peers
+//! exchange it.
 //!
-//! Invariant: a [`ChainBlock`] with a tip has passed `ChainTip::check` (or was made here) on exactly its parent; the
-//! encoded bytes are made once and shared by every send.
+//! Invariants: a [`ChainBlock`] that has a tip was either built on this node or passed `ChainTip::check` against its
+//! parent. A block is encoded once, and every send uses those bytes.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use quipu_ledger::rules::ChainTip;
 
 use crate::peer_protocol::BlockBytes;
 
-/// A block of the ledger on its way through the engine. Cheap to clone.
+/// A ledger block that implements the Raft engine's `Block` trait. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ChainBlock {
     block: Block,
@@ -26,14 +27,15 @@ pub struct ChainBlock {
 }
 
 impl ChainBlock {
-    /// A block with the chain that it ends.
+    /// Wraps and encodes a block. `tip` describes the chain that ends with this block.
     #[must_use]
     pub fn new(block: Block, tip: Arc<ChainTip>) -> Self {
         let encoded = block.encode();
         Self::received(block, encoded, tip)
     }
 
-    /// A block as it came from a peer: `encoded` is what it was decoded from, and each block has one encoding.
+    /// Wraps a block received from a peer. `encoded` holds the bytes it was decoded from, which can be reused because a
+    /// block has only one encoding.
     #[must_use]
     pub fn received(block: Block, encoded: Vec<u8>, tip: Arc<ChainTip>) -> Self {
         Self {
@@ -43,7 +45,7 @@ impl ChainBlock {
         }
     }
 
-    /// A block of the own store that is only passed on to a peer.
+    /// Wraps a block without a chain tip, such as one that is read from the store only to be sent to a peer.
     #[must_use]
     pub fn stored(block: Block) -> Self {
         let encoded = Bytes::from(block.encode());
@@ -54,13 +56,13 @@ impl ChainBlock {
         }
     }
 
-    /// The block.
+    /// Returns the ledger block.
     #[must_use]
     pub const fn block(&self) -> &Block {
         &self.block
     }
 
-    /// The chain that ends with it; none where it only passes through.
+    /// Returns the chain tip that ends with this block, or `None` if the block was created by [`Self::stored`].
     #[must_use]
     pub const fn tip(&self) -> Option<&Arc<ChainTip>> {
         self.tip.as_ref()
@@ -89,7 +91,7 @@ impl EngineBlock for ChainBlock {
     }
 }
 
-/// Who counts, as the engine sees it.
+/// Converts a membership to the Raft engine's configuration: its voters, outgoing voters and learners.
 #[must_use]
 pub fn configuration(membership: &Membership) -> Configuration {
     Configuration {
@@ -104,23 +106,23 @@ pub fn configuration(membership: &Membership) -> Configuration {
     }
 }
 
-/// The message with its blocks as bytes.
+/// Replaces the blocks in a message with their encoded bytes.
 #[must_use]
 pub fn to_wire(message: Message<ChainBlock>) -> Message<BlockBytes> {
     let Ok(message) = message.map_blocks(|block| Ok::<_, Infallible>(BlockBytes::from(block.encoded.to_vec())));
     message
 }
 
-/// An append without its blocks, and the blocks.
+/// Splits an append into an append without blocks, and its blocks.
 #[must_use]
 pub fn take_blocks<B>(mut append: Append<B>) -> (Append<B>, Vec<B>) {
     let blocks = std::mem::take(&mut append.blocks);
     (append, blocks)
 }
 
-/// The same append around other blocks.
+/// Returns the append with its blocks replaced by `blocks`.
 #[must_use]
-#[expect(clippy::needless_pass_by_value, reason = "its blocks are given up for the others")]
+#[expect(clippy::needless_pass_by_value, reason = "the append's own blocks are dropped and replaced")]
 pub fn with_blocks<A, B>(append: Append<A>, blocks: Vec<B>) -> Append<B> {
     let Append {
         term,
@@ -140,8 +142,8 @@ pub fn with_blocks<A, B>(append: Append<A>, blocks: Vec<B>) -> Append<B> {
     }
 }
 
-/// The leader's commit as far as `last`, the end of what passes, reaches: an ancestor of a committed block is
-/// committed.
+/// Limits the leader's commit point to `last`, the last block that is passed to the engine. This is safe because every
+/// ancestor of a committed block is committed.
 #[must_use]
 pub fn clip(commit: BlockId, last: BlockId) -> BlockId {
     if commit.height > last.height { last } else { commit }

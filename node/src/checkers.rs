@@ -1,28 +1,30 @@
-//! Keeps the threads that check large batches of signatures together, for admission and inspection alike.
+//! Thread pool that verifies large batches of signatures, shared by admission and peer message validation.
 //!
-//! Invariant: the verdicts are those of one thread. Where there are no such threads, whoever asks does all the work.
+//! The results are the same as with a single thread. If there is no pool, the calling thread does all the work.
 
 use quipu_crypto::signature::{self, SignedHash};
 use quipu_ledger::rules::signatures::BATCH;
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
 use rayon::{ThreadPool, ThreadPoolBuilder, prelude::*};
 
-/// Fewer signatures than this are checked sooner than a sleeping thread wakes, and a batch of few saves little.
+/// The minimum number of signatures per thread. Fewer are verified in less time than a sleeping thread takes to wake,
+/// and gain little from batch verification.
 const WORTH: usize = 128;
 
-/// Threads that check signatures together; by default none.
+/// A pool of threads that verify signatures. The default has no threads and verifies on the calling thread.
 #[derive(Debug, Default)]
 pub struct Checkers(Option<ThreadPool>);
 
 impl Checkers {
-    /// One for every two cores: the others are for execution, the log and the network. On one or two cores there are
-    /// none, for admission and inspection have a thread each already.
+    /// Creates one thread for every two cores, leaving the rest for execution, the log and the network. With one or two
+    /// cores there is no pool, because admission and validation already have a thread each.
     #[must_use]
     pub fn for_this_machine() -> Self {
         Self::new(std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)))
     }
 
-    /// So many; none for one. Nor where the system gives none: then all goes on, more slowly.
+    /// Creates a pool of `threads` threads. If `threads` is at most 1 or the threads cannot be spawned, signatures are
+    /// verified on the calling thread.
     #[must_use]
     pub fn new(threads: usize) -> Self {
         if threads <= 1 {
@@ -33,12 +35,12 @@ impl Checkers {
             .thread_name(|number| format!("check-{number}"))
             .build();
         Self(
-            pool.inspect_err(|error| tracing::warn!(%error, "signatures are checked by one thread at a time"))
+            pool.inspect_err(|error| tracing::warn!(%error, "cannot start the signature verification threads; verifying without them"))
                 .ok(),
         )
     }
 
-    /// Whether every one of `claims` is good; true for none.
+    /// Returns whether every signature in `claims` is valid. Returns `true` for an empty slice.
     #[must_use]
     pub fn are_good(&self, claims: &[SignedHash]) -> bool {
         match &self.0 {
@@ -50,7 +52,7 @@ impl Checkers {
         }
     }
 
-    /// Verifies each of `transactions`, in their order.
+    /// Verifies the signature of each transaction, and returns the results in input order.
     #[must_use]
     pub fn verify_all(
         &self,
@@ -65,7 +67,7 @@ impl Checkers {
     }
 }
 
-/// How many of `count` one thread takes at a time.
+/// Returns how many of `count` signatures one thread verifies at a time.
 fn part(count: usize, pool: &ThreadPool) -> usize {
     count.div_ceil(pool.current_num_threads().max(1)).clamp(WORTH, BATCH)
 }
@@ -98,7 +100,7 @@ pub(crate) mod tests {
         SignedTransaction::sign(body, &sender).unwrap()
     }
 
-    /// The same id under a signature that is none.
+    /// Returns a transaction with the same id and an invalid signature.
     pub(crate) fn forged(transaction: &SignedTransaction) -> SignedTransaction {
         let mut bytes = transaction.bytes().to_vec();
         *bytes.last_mut().unwrap() ^= 1;

@@ -1,42 +1,42 @@
-//! Keeps the two clocks and the source of chance that the node gives to its pure parts.
+//! The wall clock, the monotonic clock and the random source that the node supplies to its I/O-free components.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quipu_consensus::input::{Entropy, Tick};
 use quipu_crypto::id::TimeMs;
 
-/// The node's wall clock.
+/// Returns the wall-clock time, in milliseconds since the Unix epoch.
 #[must_use]
 pub fn wall() -> TimeMs {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     TimeMs(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// A clock that only ever goes forward.
+/// A monotonic clock with millisecond resolution.
 #[derive(Clone, Copy, Debug)]
 pub struct Ticks(Instant);
 
 impl Ticks {
-    /// Begins at zero.
+    /// Starts a clock at zero.
     #[must_use]
     pub fn start() -> Self {
         Self(Instant::now())
     }
 
-    /// Milliseconds since the start.
+    /// Returns the milliseconds since the clock was started.
     #[must_use]
     pub fn now(&self) -> Tick {
         Tick(u64::try_from(self.0.elapsed().as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// How long until `ms` after `since`; zero where that is over.
+    /// Returns the time left until `ms` milliseconds after `since`, or zero if that time has passed.
     #[must_use]
     pub fn until(&self, since: Tick, ms: u64) -> Duration {
         Duration::from_millis(ms.saturating_sub(self.now().since(since)))
     }
 }
 
-/// Chance from the operating system; it only spreads election timeouts.
+/// Randomness from the operating system. It is used only to randomise election timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct SystemEntropy;
 

@@ -1,10 +1,11 @@
-//! Keeps the one lie that must stop an honest node: a majority has signed another block than the one that is committed
-//! here (H-1).
+//! Fork detection: a quorum has certified a different block than the one this node committed at the same height (H-1 in
+//! `docs/consensus.md`). This misbehaviour, unlike that of a single peer, must halt an honest node.
 //!
-//! Invariants: nothing is noted of blocks that go on where this chain ends; of others the last few headers are, whoever
-//! sent them, and a certificate of one is judged by the membership that is in force here at its height. So neither a
-//! false certificate, nor one of a branch with members of its own, proves anything. Leaves what is committed here to
-//! the replica: a block that is not may be cut lawfully.
+//! Blocks that extend the local chain are not tracked. For competing branches, the most recent headers are kept
+//! regardless of who sent them, and a certificate for one is verified against the membership that the local chain has
+//! at that height. So neither a forged certificate nor a branch with its own membership counts as a fork.
+//!
+//! The replica decides whether the local block is committed. An uncommitted block may legitimately be truncated.
 
 use std::collections::VecDeque;
 
@@ -19,25 +20,27 @@ use quipu_ledger::store::Store;
 use crate::evidence::{self, Files};
 use crate::witness::Suspicion;
 
-/// Headers that are remembered: more than one message carries.
+/// The maximum number of tracked headers. It exceeds the number that one message carries.
 const MOST: usize = 1024;
 
-/// Two blocks of one height, one of them here and the other one certified, by itself or by one that stands on it.
+/// Two blocks at the same height: one in the local chain, and another that is certified, directly or through a
+/// descendant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contradiction {
-    /// The block here.
+    /// The header of the local block.
     pub held: Header,
-    /// The other one.
+    /// The header of the conflicting block.
     pub shown: SignedHeader,
-    /// Those that follow on the other one, up to the certified block; none where it is that itself.
+    /// The descendants of the conflicting block, up to the certified one. Empty if the conflicting block itself is
+    /// certified.
     pub above: Vec<Header>,
-    /// What a majority has signed.
+    /// The certificate that a quorum signed for the conflicting branch.
     pub certificate: Certificate,
 }
 
 impl Contradiction {
-    /// Keeps the evidence for good, in the node's directory around the one of its store, and says why the node stops
-    /// and who is proven to have lied.
+    /// Writes the evidence to the node directory (the parent of the store's directory). Returns a message that says why
+    /// the node halts and which nodes provably equivocated.
     #[must_use]
     pub fn keep(&self, store: &Store) -> String {
         let height = self.held.height;
@@ -45,16 +48,18 @@ impl Contradiction {
         let found = store.overruled_block(&branch.collect::<Vec<_>>(), &self.certificate);
         let kept = evidence::keep_overruled(store, &format!("contradiction-{height}"), found, self);
         format!(
-            "a majority of the voters has signed another block {height} than the one that was committed here: {} is \
-             certified, {} is here. One of the two histories is false, and this node cannot know which. {kept}. \
-             Compare the copies of several organisations before any node goes on{}",
+            "a majority of the voters has signed a different block at height {height} than the one this \
+                 node committed: {} is certified, but this node has {}. One of the two histories is false, and \
+                 this node cannot tell which. {kept}. Compare the copies of several organisations before \
+                 restarting any node{}",
             self.shown.header.hash(),
             self.held.hash(),
             self.liars(store),
         )
     }
 
-    /// Who has signed both histories, in words. In different terms, nobody need have lied alone.
+    /// Saves evidence against the nodes that signed both histories, and describes all known offenders. If the two
+    /// blocks are from different terms, there may be no provable equivocation by a single node.
     fn liars(&self, store: &Store) -> String {
         let mut files = Files::open(store.clone());
         let mut suspicions = vec![Suspicion::Block(Box::new(self.shown.clone()))];
@@ -64,7 +69,7 @@ impl Contradiction {
         }
         for suspicion in suspicions {
             if let Err(error) = files.take(suspicion) {
-                tracing::error!(%error, "evidence could not be kept");
+                tracing::error!(%error, "cannot save evidence of misbehaviour");
             }
         }
         let accused = files.accused();
@@ -75,21 +80,22 @@ impl Contradiction {
     }
 }
 
-/// What peers have shown in the place of blocks that are here, and on top of that.
+/// Tracks the headers that peers sent for branches that compete with the local chain.
 #[derive(Debug, Default)]
 pub struct Others {
-    /// The youngest last.
+    /// Oldest first.
     headers: VecDeque<(Hash, SignedHeader)>,
     found: Option<Contradiction>,
 }
 
 impl Others {
-    /// A peer has sent this header of the block `hash`; the chain here ends at `end`.
+    /// Records a header received from a peer, if it conflicts with the local chain or extends a tracked branch. `hash`
+    /// is the header's hash, and `end` is the height of the local tip.
     pub fn see(&mut self, stored: &dyn Ancestors, end: Height, hash: Hash, shown: &SignedHeader) {
         let held = |height| stored.header(height).map(|(held, _)| held);
         let is_here = |(hash, shown): &(Hash, SignedHeader)| held(shown.header.height) == Some(*hash);
         if self.headers.front().is_some_and(is_here) {
-            // The chain here has given way to it, lawfully: what follows on it is no other any more.
+            // The local chain has legitimately switched to the tracked branch, so that branch no longer competes.
             self.headers.clear();
         }
         let header = &shown.header;
@@ -108,7 +114,8 @@ impl Others {
         found.map(|(_, shown)| shown)
     }
 
-    /// A peer has sent a certificate, by itself or in a block.
+    /// Checks whether a certificate from a peer, sent alone or in a block, proves a fork. Call [`Self::take`] for the
+    /// result.
     pub fn judge(&mut self, stored: &dyn Ancestors, end: Height, certificate: &Certificate) {
         if let Some(found) = self.contradiction(stored, end, certificate) {
             self.found = Some(found);
@@ -121,7 +128,7 @@ impl Others {
         let mut branch: Vec<&SignedHeader> = below.collect();
         let shown = branch.pop()?.clone();
         let certified = &certified.header;
-        // It may have taken the place of the one that was here.
+        // The tracked block may have replaced the local one in the meantime.
         let other = |(hash, _): &(Hash, Header)| *hash != shown.header.hash();
         let (_, held) = stored.header(shown.header.height).filter(other)?;
         let (_, last) = stored.header(certificate.height.min(end))?;
@@ -137,7 +144,7 @@ impl Others {
         })
     }
 
-    /// What was found since this was last asked.
+    /// Returns the fork detected since the last call, if any.
     pub fn take(&mut self) -> Option<Contradiction> {
         self.found.take()
     }

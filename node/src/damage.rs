@@ -1,8 +1,10 @@
-//! Keeps what is done when a stored block cannot be read: the replica is told which block of which hash is missing, so
-//! that the engine gets it from a peer; whoever needs it waits, or says so.
+//! Reporting of corrupt blocks. When a stored block cannot be read, the replica is given its height and hash, so that
+//! the engine fetches it from a peer. The reader either waits for the repair or returns an error.
 //!
-//! Invariant: a damaged block is never taken for an absent one. Derived records are not blocks: nobody can send them,
-//! and a wrong answer is worse than none, so a node that cannot read one it executes from stops, and says which.
+//! Invariant: a corrupt block is never treated as absent.
+//!
+//! Derived data cannot be repaired this way, because peers cannot send it. A wrong answer is worse than none, so a node
+//! that cannot read a derived record during execution halts and names the record.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,28 +22,28 @@ use quipu_ledger::store::{BlockDamage, Store, StoreError};
 use crate::replica::Event;
 use crate::run::RunEvent;
 
-/// How often whoever waits for a block looks whether it was written back.
+/// How often a waiting reader checks whether the block has been repaired.
 const LOOK: Duration = Duration::from_millis(20);
-/// How often it tells again, should the engine have had too many at once.
+/// How often a waiting reader repeats its report, in case the engine dropped it because too many repairs were pending.
 const TELL_AGAIN: Duration = Duration::from_secs(1);
 /// How long a read is retried while the process lacks file descriptors, memory or permissions.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 
-/// How blocks were found and repaired since the start, and how far the scrubber is.
+/// Counters of corrupt and repaired blocks since startup, and the scrubber's progress.
 #[derive(Debug, Default)]
 pub struct Tally {
-    /// Blocks that were found damaged.
+    /// The number of times a corrupt block was reported.
     pub damaged: AtomicU64,
-    /// Blocks that were written back.
+    /// The number of blocks that were repaired.
     pub repaired: AtomicU64,
-    /// Blocks that the scrubber has read.
+    /// The number of blocks that the scrubber has read.
     pub scrubbed: AtomicU64,
-    /// When its last whole pass ended, ms; zero for none yet.
+    /// When the scrubber's last complete pass ended, in milliseconds since the Unix epoch. Zero if none has.
     pub passed: AtomicU64,
 }
 
 impl Tally {
-    /// When the scrubber's last whole pass ended.
+    /// Returns when the scrubber's last complete pass ended, if there was one.
     #[must_use]
     pub fn passed(&self) -> Option<TimeMs> {
         let passed = self.passed.load(Ordering::Relaxed);
@@ -49,7 +51,7 @@ impl Tally {
     }
 }
 
-/// Tells the replica of damaged blocks. Cheap to clone.
+/// Reports corrupt blocks to the replica for repair. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Damages {
     store: Store,
@@ -58,20 +60,21 @@ pub struct Damages {
 }
 
 impl Damages {
-    /// A reporter for this store.
+    /// Creates a reporter for `store` that sends its reports to the event loop through `events`.
     #[must_use]
     pub fn new(store: Store, events: Sender<RunEvent>) -> Self {
         let tally = Arc::default();
         Self { store, events, tally }
     }
 
-    /// What was found and repaired.
+    /// Returns the corruption and repair counters.
     #[must_use]
     pub fn tally(&self) -> &Tally {
         &self.tally
     }
 
-    /// Tells what `error` says of a block; nothing where it is about something else. `false` once nobody listens.
+    /// Requests a repair if `error` is about a corrupt block, and ignores other errors. Returns `false` if the event
+    /// loop is gone.
     pub fn tell(&self, error: &StoreError) -> bool {
         let StoreError::DamagedBlock { height, damage } = error else {
             return true;
@@ -83,23 +86,24 @@ impl Damages {
                 true
             }
             Some((at, hash)) => {
-                tracing::error!(height = %at, %hash, %damage, "a stored block is damaged; it is asked for");
+                tracing::error!(height = %at, %hash, %damage, "a stored block is corrupt; fetching it from a peer");
                 self.ask(at, hash)
             }
             None => {
-                tracing::error!(%height, %damage, "a stored block was damaged, and can be read now");
+                tracing::error!(%height, %damage, "a stored block was corrupt, but is readable again");
                 true
             }
         }
     }
 
-    /// Asks for the block of `hash` at `height`; `false` once nobody listens.
+    /// Counts the block with `hash` at `height` as corrupt and requests its repair. Returns `false` if the event loop
+    /// is gone.
     pub fn ask(&self, height: Height, hash: Hash) -> bool {
         self.tally.damaged.fetch_add(1, Ordering::Relaxed);
         self.request(height, hash)
     }
 
-    /// Asks for a block that the device cannot read. A new copy gets around a bad sector, but the block does not count
+    /// Requests a block that the device cannot read. A new copy gets around a bad sector, but the block does not count
     /// as corrupt.
     pub(crate) fn ask_after_io_error(&self, height: Height, hash: Hash, error: &StoreError) -> bool {
         tracing::error!(%height, %error, "I/O error on a stored block; fetching it from a peer. Check the disk");
@@ -118,10 +122,10 @@ impl Damages {
         })
     }
 
-    /// Reads a block that must be there, waiting until it is written back where it is damaged.
+    /// Reads a block that must exist. If it is corrupt, requests a repair and waits for it.
     ///
     /// # Errors
-    /// What is no damage of a block; or the damage, once nobody listens.
+    /// Returns any error other than a corrupt block. Returns that one too if the event loop is gone.
     pub fn wait_for(&self, height: Height) -> Result<Block, StoreError> {
         let mut told: Option<Instant> = None;
         let begun = Instant::now();
@@ -149,7 +153,8 @@ impl Damages {
     }
 }
 
-/// The stored chain, for certificates of earlier blocks. One that is damaged is not there until it is written back.
+/// Gives access to the stored chain, to verify certificates of earlier blocks. A corrupt block is reported, and reads
+/// as `None` until it is repaired.
 impl Ancestors for Damages {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
         let header = self.read(|store| store.header(height))?;

@@ -1,8 +1,8 @@
-//! Keeps what must stop a node that is wrong itself: a majority has certified another result of execution than it
-//! found.
+//! Execution divergence: a quorum has certified a different execution result than this node computed.
 //!
-//! Invariant: from such a node nobody may read, and it cannot go on: it would refuse every later block. Its state was
-//! damaged, or its program is another one. Leaves one wrong leader, whom no certificate supports, to `replica`.
+//! Either the node's state is corrupt or it runs different software. It must halt: clients must not read from it, and
+//! it would reject every later block. A wrong result from a single leader, without a certificate, is handled by the
+//! replica and does not halt the node.
 
 use quipu_ledger::block::{Executed, Header};
 use quipu_ledger::certificate::Certificate;
@@ -10,21 +10,21 @@ use quipu_ledger::store::Store;
 
 use crate::evidence;
 
-/// Two results of executing the same blocks.
+/// Two different results of executing the same blocks: this node's, and a certified one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Divergence {
-    /// What this node has found.
+    /// The execution commitment that this node computed.
     pub found: Executed,
-    /// The header that names the other one.
+    /// The header that contains the other execution commitment.
     pub named: Header,
-    /// Those that follow on it, up to the certified one; none where it is that itself.
+    /// The descendants of that header, up to the certified one. Empty if that header itself is certified.
     pub above: Vec<Header>,
-    /// What a majority has signed.
+    /// The certificate that a quorum signed.
     pub certificate: Certificate,
 }
 
 impl Divergence {
-    /// Keeps both for good, with the last block that was executed, and says why the node stops.
+    /// Writes the evidence to the node directory, and returns a message that says why the node halts.
     #[must_use]
     pub fn keep(&self, store: &Store) -> String {
         let (height, other) = (self.found.height, &self.named.executed);
@@ -32,9 +32,10 @@ impl Divergence {
         let shown = store.overruled_result(self.found, &branch.collect::<Vec<_>>(), &self.certificate);
         let kept = evidence::keep_overruled(store, &format!("divergence-{height}"), shown, self);
         format!(
-            "a majority of the voters has certified another result of executing the chain up to block {height} than \
-             this node has found: state {} and results {}, not {} and {}. {kept}. The state here is wrong: check this \
-             copy with `quipu verify`, then put the data directory aside and let the node fetch everything anew",
+            "a majority of the voters has certified a different result of executing the chain up to block \
+                 {height}: state {} and results {}, but this node computed {} and {}. {kept}. This node's state \
+                 is wrong: check its data with `quipu verify`, then move the data directory aside and let the \
+                 node sync again from its peers",
             other.state_digest, other.results_chain, self.found.state_digest, self.found.results_chain,
         )
     }

@@ -1,10 +1,16 @@
-//! Keeps the door: where transactions wait for admission, each sender's in a lane of its own, see `fair`.
+//! Ingress queue for submitted transactions, with per-sender fairness and load shedding.
 //!
-//! Who signed one is not known before its signature is checked. A client has a lane by the key of its connection, or
-//! over HTTP by the address that it calls from. What a peer forwards it has checked itself: there is a lane for each
-//! member that it names, beside those of other peers, so what it claims hurts nobody elsewhere. At the first signature
-//! that is none all of its lanes become one: it gains nothing by making up senders. Invariant: once nobody is inside,
-//! nobody waits: who does is told that the node stops.
+//! Transactions wait here for admission, in one sub-queue per sender (see [`FairQueue`]). Signatures have not been
+//! verified yet, so the sub-queue depends on how the transaction arrived:
+//!
+//! - A QUIC client is identified by the key of its connection, and an HTTP client by its IP address.
+//! - A peer has already verified the transactions that it forwards, so it gets one sub-queue for each member that they
+//!   name as sender. These are separate from other peers' sub-queues, so a false claim does not hurt that member
+//!   elsewhere.
+//! - After its first invalid signature, a peer gets only a single sub-queue, so it gains nothing by inventing senders.
+//!
+//! When the receiver is dropped, every queued or later submission from a client is answered with
+//! `Unavailable::Stopping`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -26,27 +32,28 @@ use crate::members::Members;
 use crate::peer_protocol::TransactionBytes;
 use crate::reply::Reply;
 
-/// Who brings a transaction, and hears what becomes of it.
+/// The client or peer that submitted a transaction.
 #[derive(Debug)]
 pub enum Bringer {
     /// A client of this node.
     Client {
-        /// The key of its connection.
+        /// The public key of the client's connection.
         key: PublicKey,
-        /// The way back to it.
+        /// The handle for responding to the client.
         reply: Reply,
     },
-    /// A peer, for a client of its own.
+    /// A peer that forwarded the transaction for one of its own clients.
     Peer {
-        /// Which.
+        /// The peer's slot.
         slot: Slot,
-        /// Over which session.
+        /// The session on which the transaction arrived.
         session: SessionId,
     },
 }
 
 impl Bringer {
-    /// Answers a client, that may have gone. A peer has refused the same by itself, or will when it expires.
+    /// Responds to a client, which may have disconnected. A peer gets no response: it has made the same checks itself,
+    /// or will reject the transaction when it expires.
     pub fn reply(self, with: Answer) {
         match self {
             Self::Client { reply, .. } => reply.give(with),
@@ -55,26 +62,26 @@ impl Bringer {
     }
 }
 
-/// Whose turn it is.
+/// The key of a sub-queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Lane {
     Client(PublicKey),
-    /// Whoever calls from there, over HTTP.
+    /// An HTTP client, by IP address.
     Caller(IpAddr),
-    /// A member's transactions as a peer forwards them.
+    /// One member's transactions, forwarded by one peer.
     Forwarded(Slot, PublicKey),
-    /// What a peer forwards in the name of nobody, or of anybody where it was found lying.
+    /// A peer's forwarded transactions whose sender is not a member, or all of them if the peer is untrusted.
     Peer(Slot),
 }
 
-/// A transaction at the door.
+/// An unverified transaction in the ingress queue.
 #[derive(Debug)]
 pub struct Admission {
-    /// The transaction as it came.
+    /// The encoded transaction, as received.
     pub bytes: Vec<u8>,
-    /// With whom.
+    /// The client or peer that submitted it.
     pub bringer: Bringer,
-    /// When it came.
+    /// When it was queued.
     pub since: Instant,
 }
 
@@ -82,25 +89,26 @@ pub struct Admission {
 struct Queue {
     waiting: FairQueue<Lane, Admission>,
     flow: Flow,
-    /// Peers that forwarded what its sender had not signed.
+    /// Peers that have forwarded a transaction with an invalid signature.
     liars: BTreeSet<Slot>,
-    /// Whether somebody is inside.
+    /// Whether the receiver still exists.
     served: bool,
 }
 
-/// How fast what waits is let in: whoever would wait too long is refused, and hears when its turn could have come.
+/// Estimates how fast the queue drains. The estimate is used to reject submissions that would wait too long, and to
+/// tell their clients when to retry.
 #[derive(Debug)]
 struct Flow {
-    /// When the last batch went and how many were in it, if others waited behind it.
+    /// The time and size of the last batch, if it left transactions in the queue.
     last: Option<(Instant, usize)>,
-    /// For each transaction, as a moving mean.
+    /// The moving average of the time per transaction, in nanoseconds.
     nanos: u64,
 }
 
 impl Flow {
-    /// A batch of `count` goes now, and `left` wait on.
+    /// Records that a batch of `count` transactions was taken at `now`, leaving `left` in the queue.
     fn passed(&mut self, now: Instant, count: usize, left: usize) {
-        // Where none waited behind the last one, nothing says that the next would have to wait.
+        // If the last batch emptied the queue, there is no backlog to measure and the sample is zero.
         let (since, served) = self.last.unwrap_or((now, 0));
         let took = u64::try_from(now.duration_since(since).as_nanos()).unwrap_or(u64::MAX);
         let each = took.checked_div(u64::try_from(served).unwrap_or(u64::MAX)).unwrap_or(0);
@@ -108,35 +116,35 @@ impl Flow {
         self.last = (left > 0).then_some((now, count));
     }
 
-    /// When `waiting` others will have gone, ms.
+    /// Estimates the time to drain `waiting` transactions, in milliseconds.
     fn wait_ms(&self, waiting: usize) -> u64 {
         let waiting = u64::try_from(waiting).unwrap_or(u64::MAX);
         self.nanos.saturating_mul(waiting) / 1_000_000
     }
 }
 
-/// Where transactions are put before the admitter. Cheap to clone.
+/// The sending half of the ingress queue. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Door {
-    /// A lane is for a member, so there are only so many.
+    /// Only members get their own sub-queue of forwarded transactions, which bounds the number of sub-queues.
     members: Members,
     queue: Arc<Mutex<Queue>>,
     bell: SyncSender<()>,
 }
 
-/// Tells how much waits at the door, and keeps nobody inside.
+/// Reports the size of the ingress queue. Unlike a sender, it does not keep the queue open.
 #[derive(Clone, Debug)]
 pub struct DoorLoad(Arc<Mutex<Queue>>);
 
 impl DoorLoad {
-    /// What waits now.
+    /// Returns the number of transactions and bytes currently queued.
     #[must_use]
     pub fn now(&self) -> Room {
         lock(&self.0).waiting.held()
     }
 }
 
-/// The admitter's side of the door.
+/// The receiving half of the ingress queue, held by the admission thread.
 #[derive(Debug)]
 pub struct Inside {
     queue: Arc<Mutex<Queue>>,
@@ -144,7 +152,7 @@ pub struct Inside {
 }
 
 impl Door {
-    /// Both sides of an empty queue.
+    /// Creates an empty queue and returns its two halves.
     #[must_use]
     pub fn new(members: Members) -> (Self, Inside) {
         let queue = Arc::new(Mutex::new(Queue {
@@ -162,18 +170,20 @@ impl Door {
         (door, inside)
     }
 
-    /// For whoever watches the node.
+    /// Returns a handle for monitoring the size of the queue.
     #[must_use]
     pub fn load(&self) -> DoorLoad {
         DoorLoad(Arc::clone(&self.queue))
     }
 
-    /// Puts a client's transaction before the admitter; *busy* where there is no room.
+    /// Queues a client's transaction for admission. Responds with `Rejection::Busy` if the client's quota is used up or
+    /// the wait would be too long.
     pub fn offer(&self, key: PublicKey, bytes: Vec<u8>, reply: Reply) {
         self.push(Lane::Client(key), key, bytes, reply);
     }
 
-    /// The same for whoever calls over HTTP from an address; `key` is that of the node, which asks for it.
+    /// Like [`Self::offer`], for an HTTP client at `address`. `key` is the node's own key, because the node submits on
+    /// the client's behalf.
     pub fn offer_from(&self, address: IpAddr, key: PublicKey, bytes: Vec<u8>, reply: Reply) {
         self.push(Lane::Caller(address), key, bytes, reply);
     }
@@ -184,7 +194,7 @@ impl Door {
         let admission = Admission { bytes, bringer, since };
         let mut queue = lock(&self.queue);
         if !queue.served {
-            return; // forgotten, it hears that the node stops
+            return; // dropping the responder tells the client that the node is stopping
         }
         let in_time = queue.flow.wait_ms(queue.waiting.ahead(&lane)) <= ADMISSION_WAIT_MS;
         let taken = if in_time {
@@ -204,14 +214,14 @@ impl Door {
         refused.bringer.reply(Answer::Rejected(busy));
     }
 
-    /// Puts what a peer forwards before the admitter; answers with those for which there is no room.
+    /// Queues transactions forwarded by a peer. Returns the ids of those that did not fit.
     pub fn forwarded(&self, slot: Slot, session: SessionId, transactions: Vec<TransactionBytes>) -> Vec<TransactionId> {
         let since = Instant::now();
         let members = self.members.now();
         let mut refused = Vec::new();
         let mut queue = lock(&self.queue);
         if !queue.served {
-            // The node stops; the peer will hear of that.
+            // The node is stopping. The peer will notice when the session ends.
             return refused;
         }
         let believed = !queue.liars.contains(&slot);
@@ -233,13 +243,15 @@ impl Door {
     }
 
     fn ring(&self) {
-        // Rung already, or whoever was inside has left since and answered.
+        // This fails only if a notification is already pending, or if the receiver was dropped and has answered all
+        // submissions.
         let _rung = self.bell.try_send(());
     }
 }
 
 impl Inside {
-    /// The next ones, at most a batch; none once every door is gone.
+    /// Blocks until transactions are queued, and returns at most one batch of them. Returns `None` once the queue is
+    /// empty and every sender is dropped.
     pub fn batch(&self) -> Option<Vec<Admission>> {
         loop {
             let mut queue = lock(&self.queue);
@@ -261,16 +273,18 @@ impl Inside {
         }
     }
 
-    /// This peer forwarded what its sender had not signed: from now on it speaks for nobody but itself.
+    /// Marks a peer that forwarded a transaction with an invalid signature. From now on, everything it forwards shares
+    /// one sub-queue.
     pub fn disbelieve(&self, slot: Slot) {
         if lock(&self.queue).liars.insert(slot) {
-            tracing::error!(from = %slot, "a peer forwards what its sender has not signed: it has one lane now");
+            tracing::error!(from = %slot, "peer forwarded a transaction with an invalid signature; all its transactions now share one quota");
         }
     }
 }
 
 impl Drop for Inside {
-    /// Nobody will let in what waits: forgotten, each hears so now, not when it has lost patience.
+    /// Drops the queued submissions, so that their clients learn at once that the node is stopping and do not wait for
+    /// a timeout.
     fn drop(&mut self) {
         let mut queue = lock(&self.queue);
         queue.served = false;
@@ -280,7 +294,8 @@ impl Drop for Inside {
     }
 }
 
-/// Nothing panics while it is held but a queue that is broken, and that ends the node; who waits is still answered.
+/// Locks the queue, ignoring poisoning. Only a broken queue invariant panics under the lock, and that stops the node,
+/// but the queued clients must still get a response.
 fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
     queue.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -305,7 +320,7 @@ mod tests {
         SecretKey::from_seed([seed; 32]).public()
     }
 
-    /// A door to a network with ten members.
+    /// Returns an ingress queue for a network with ten members.
     fn opened() -> (Door, Inside) {
         let mut members: Vec<_> = (1..=10)
             .map(|seed| Member {
@@ -359,7 +374,7 @@ mod tests {
         SignedTransaction::sign(body, &SecretKey::from_seed([seed; 32])).unwrap()
     }
 
-    /// A peer forwards `count` times a transaction of the member; those for which there is no room.
+    /// Forwards `count` copies of a member's transaction from `peer`, and returns the ids of those that did not fit.
     fn forward(door: &Door, peer: u32, seed: u8, count: usize) -> Vec<TransactionId> {
         let bytes = signed(seed).bytes().to_vec();
         let transactions = vec![TransactionBytes::from(bytes); count];

@@ -1,9 +1,12 @@
-//! Keeps the evidence that a node has against others, in files of its directory: who lied is named in the log and in
-//! the node's status, and the node goes on, for one liar must not stop it.
+//! Evidence of misbehaviour by other nodes, saved as files in the node directory.
 //!
-//! Invariants: a file is written only when it convinces whoever has the genesis; one of each kind for each node, so a
-//! liar fills no disk. What waits to be proven is dropped at a start. Leaves noticing to [`crate::witness`], and the
-//! one lie at which a node must stop to [`crate::contradiction`].
+//! The offender is named in the log and in the node's status. The node keeps running, because a single Byzantine peer
+//! must not be able to stop it. The equivocation detector finds the candidates. A certified fork, which does halt the
+//! node, is handled separately.
+//!
+//! Invariants: a file is written only if anyone with the genesis file can verify it. There is at most one file per node
+//! and kind of misbehaviour, so an offender cannot fill the disk. Candidates that are not yet proven are lost on
+//! restart.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -25,29 +28,29 @@ use crate::client_protocol::Accused;
 use crate::status::SharedStatus;
 use crate::witness::Suspicion;
 
-/// How often it looks whether a majority has certified the truth meanwhile.
+/// How often to check whether a quorum has certified a result that contradicts a pending header.
 const LOOK: Duration = Duration::from_secs(1);
-/// How long it waits for that: the next leader names results soon, if there is one.
+/// How long to wait for such a certificate. If a new leader is elected, it soon commits to execution results.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// Headers that wait for it.
+/// The maximum number of headers that wait for a certificate.
 const MOST_WAITING: usize = 16;
-/// What the names of its files begin with.
+/// The prefix of evidence file names.
 const PREFIX: &str = "evidence-";
-/// What the name of one ends with that is the manifest of a false image of the state.
+/// The suffix of a file that holds the signed manifest of an invalid snapshot.
 const IMAGE: &str = "false_image";
 
-/// The files of a node.
+/// The evidence files of a node, and the candidates that are waiting for proof.
 pub struct Files {
     store: Store,
     dir: PathBuf,
-    /// By node and kind of lie.
+    /// Proven misbehaviour, by offender and kind.
     known: BTreeMap<(Slot, &'static str), Accused>,
-    /// False results that no certificate shows to be false yet.
+    /// Headers with a wrong execution result that no certificate contradicts yet.
     waiting: VecDeque<(SignedHeader, Instant)>,
 }
 
 impl Files {
-    /// Those of the node whose store this is, in the directory around it.
+    /// Loads the evidence files from the node directory, which is the parent of the store's directory.
     #[must_use]
     pub fn open(store: Store) -> Self {
         let dir = dir(&store);
@@ -63,7 +66,7 @@ impl Files {
         files
     }
 
-    /// What earlier runs have kept.
+    /// Reads and verifies the files written by earlier runs.
     fn read(&mut self, genesis: &Block) {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         for path in entries.map(|entry| entry.path()).filter(|path| is_evidence(path)) {
@@ -74,12 +77,12 @@ impl Files {
             });
             match guilty {
                 Some(guilty) => self.note(&guilty, &path),
-                None => tracing::warn!(path = %path.display(), "this file is no evidence, whatever its name says"),
+                None => tracing::warn!(path = %path.display(), "ignoring a file that is named like evidence but is not valid evidence"),
             }
         }
     }
 
-    /// Whose word an image of the state is that this node found to be false when it was brought up.
+    /// Returns the signer of a snapshot manifest that this node found to be invalid during state sync.
     fn signer_of_image(&self, bytes: &[u8]) -> Option<Guilty> {
         let signed = SignedManifest::decode(bytes).ok()?;
         let last = self.store.header(self.store.tip().height).ok()??;
@@ -96,16 +99,16 @@ impl Files {
         self.known.insert((guilty.slot, guilty.said.code()), accused);
     }
 
-    /// Who has lied, as far as this node can prove it.
+    /// Returns the nodes whose misbehaviour this node can prove.
     #[must_use]
     pub fn accused(&self) -> Vec<Accused> {
         self.known.values().cloned().collect()
     }
 
-    /// Looks into a suspicion; whom it proves guilty of something new.
+    /// Examines a candidate and saves it if it is proof. Returns the verified evidence if it is new.
     ///
     /// # Errors
-    /// Where the store or the file fails.
+    /// Fails if the store cannot be read or the file cannot be written.
     pub fn take(&mut self, suspicion: Suspicion) -> Result<Option<Guilty>, FilesError> {
         match suspicion {
             Suspicion::Lie(lie) => self.keep(*lie),
@@ -125,10 +128,10 @@ impl Files {
         }
     }
 
-    /// Looks again at what no certificate has shown yet; whom one proves guilty now.
+    /// Rechecks the pending headers against the certificates now in the store, and returns the new evidence.
     ///
     /// # Errors
-    /// Where the store or the file fails.
+    /// Fails if the store cannot be read or a file cannot be written.
     pub fn look_again(&mut self) -> Result<Vec<Guilty>, FilesError> {
         let mut found = Vec::new();
         for (said, since) in std::mem::take(&mut self.waiting) {
@@ -145,7 +148,7 @@ impl Files {
         let Some(genesis) = self.store.header(Height::ZERO)? else {
             return Ok(None);
         };
-        // Whoever repeats a lie keeps nobody busy.
+        // Skip known misbehaviour early, so that repeating it causes little work.
         let is_known = |said: Said| self.known.contains_key(&(lie.by, said.code()));
         if lie.judge(genesis.network).map_or(true, is_known) {
             return Ok(None);
@@ -159,12 +162,12 @@ impl Files {
             source,
         })?;
         tracing::error!(slot = %guilty.slot, file = %path.display(),
-            "{guilty}. No honest node does that: the file proves it to everybody who has the genesis");
+            "{guilty}. No honest node does this; anyone with the genesis file can verify the evidence file");
         self.note(&guilty, &path);
         Ok(Some(guilty))
     }
 
-    /// Serves until whoever notices lies is gone.
+    /// Runs the evidence thread until every sender of candidates is dropped.
     pub fn run(mut self, suspicions: &Receiver<Suspicion>, status: &Arc<SharedStatus>) {
         loop {
             status.set(|node| node.accused = self.accused());
@@ -174,29 +177,29 @@ impl Files {
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             if let Err(error) = looked {
-                tracing::error!(%error, "evidence could not be kept");
+                tracing::error!(%error, "cannot save evidence of misbehaviour");
             }
         }
     }
 }
 
-/// Why evidence could not be kept.
+/// An error while saving evidence.
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
-    /// The store.
+    /// The store could not be read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The file.
+    /// The evidence file could not be written.
     #[error("{}: {source}", path.display())]
     File {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
-/// The directory of the node whose store this is: evidence lies beside the chain, which may be copied and replaced.
+/// Returns the node directory. Evidence is kept outside the store's directory, which may be copied or replaced.
 pub(crate) fn dir(store: &Store) -> PathBuf {
     store.dir().parent().unwrap_or_else(|| store.dir()).to_owned()
 }
@@ -206,19 +209,19 @@ fn is_evidence(path: &Path) -> bool {
     name.is_some_and(|name| name.starts_with(PREFIX) && !name.ends_with(".new"))
 }
 
-/// Keeps the manifest of a false image of the state, which the node in slot `by` has signed.
+/// Saves the manifest of an invalid snapshot, signed by the node in slot `by`.
 pub(crate) fn keep_image(dir: &Path, by: Slot, signed: &SignedManifest) -> Result<(), FilesError> {
     let path = dir.join(format!("{PREFIX}{by}-{IMAGE}"));
     write(&path, &signed.encode()).map_err(|source| FilesError::File {
         path: path.clone(),
         source,
     })?;
-    tracing::error!(slot = %by, file = %path.display(), "the file shows that to everybody who has the chain");
+    tracing::error!(slot = %by, file = %path.display(), "saved evidence of an invalid snapshot; anyone with a copy of the chain can verify it");
     Ok(())
 }
 
-/// Keeps what proves to everybody why this node stops, and says where. `stop` is that in the program's own words: for
-/// people alone, where this node does not have what it takes to prove it.
+/// Saves a proof of why this node halts, and returns a sentence that says where it is. If the node lacks the data for a
+/// proof, it saves the `Debug` output of `stop` instead, for a person to read.
 pub(crate) fn keep_overruled(
     store: &Store,
     name: &str,
@@ -227,27 +230,27 @@ pub(crate) fn keep_overruled(
 ) -> String {
     let path = dir(store).join(name);
     let (path, bytes, use_of_it) = match found {
-        Ok(Some(overruled)) => (path, overruled.encode(), "is for `quipu evidence verify`".to_owned()),
+        Ok(Some(overruled)) => (path, overruled.encode(), "can be checked with `quipu evidence verify`".to_owned()),
         other => {
             let why = other.err().map_or_else(
-                || "what was signed does not follow on a block that is here".to_owned(),
+                || "the certified branch does not extend a block that this node has".to_owned(),
                 |error| error.to_string(),
             );
             let text = format!("{stop:#?}\n").into_bytes();
             (
                 path.with_extension("txt"),
                 text,
-                format!("tells it, but proves nothing: {why}"),
+                format!("describes the conflict, but is not a proof: {why}"),
             )
         }
     };
     match write(&path, &bytes) {
         Ok(()) => format!("The file {} {use_of_it}", path.display()),
-        Err(error) => format!("The evidence could not be written: {error}; it is {stop:?}"),
+        Err(error) => format!("The evidence could not be written: {error}. Details: {stop:?}"),
     }
 }
 
-/// Writes a file that is there whole or not at all, also after a power cut.
+/// Writes a file atomically and durably: after a power cut, it is either complete or absent.
 pub(crate) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let draft = path.with_extension("new");
     let _leftover = fs::remove_file(&draft);

@@ -1,8 +1,10 @@
-//! Keeps the one thread that executes committed blocks, in order, and the one that reads old blocks for slow peers.
-//! A block with many keys it shares out among the threads of its `Executor` (`[execution]` in the configuration).
+//! The executor thread, which executes committed blocks in order, and the fetcher thread, which reads old blocks for
+//! lagging peers. A block with many keys is spread over the worker threads of the `Executor` (`[execution]` in the
+//! configuration).
 //!
-//! Invariants: only blocks that the replica handed over are executed: committed, and durable on this node. A block that
-//! is damaged is told of and waited for, never skipped; a peer gets the blocks below it.
+//! Invariants: only blocks dispatched by the replica are executed, and those are committed and durable on this node. A
+//! corrupt block is reported and never skipped: the executor waits for its repair, and the fetcher returns only the
+//! blocks below it.
 
 use std::sync::mpsc::Receiver;
 use std::time::Instant;
@@ -20,18 +22,18 @@ use crate::run::RunEvent;
 use crate::stages::Stages;
 use crate::status::SharedStatus;
 
-/// A block to execute; where it is not given it is in the store.
+/// A request to execute a block.
 #[derive(Debug)]
 pub struct Execution {
-    /// Its height.
+    /// The height of the block.
     pub height: Height,
-    /// The block.
+    /// The block, or `None` if it must be read from the store.
     pub block: Option<Block>,
-    /// When it was handed over.
+    /// When the request was queued.
     pub since: Instant,
 }
 
-/// Executes until the sender is gone or the store fails.
+/// Runs the executor thread until the queue is closed or execution fails.
 pub fn run(
     mut executor: Executor,
     damages: &Damages,
@@ -84,20 +86,20 @@ fn execute(
     })
 }
 
-/// Blocks to read for a peer that is behind.
+/// A request to read blocks for a lagging peer.
 #[derive(Debug)]
 pub struct Fetch {
-    /// Whose question.
+    /// The id of the engine's request.
     pub fetch: FetchId,
-    /// From here.
+    /// The first height to read.
     pub first: Height,
-    /// To here at most.
+    /// The last height to read, inclusive.
     pub last: Height,
-    /// About so many bytes.
+    /// The approximate limit on the total size of the blocks, in bytes.
     pub max_bytes: u64,
 }
 
-/// Reads until the sender is gone.
+/// Runs the fetcher thread until the queue is closed or the event loop is gone.
 pub fn fetch(store: &Store, damages: &Damages, queue: &Receiver<Fetch>, events: &Sender<RunEvent>) {
     for Fetch {
         fetch,
@@ -122,7 +124,8 @@ pub fn fetch(store: &Store, damages: &Damages, queue: &Receiver<Fetch>, events: 
     }
 }
 
-/// Blocks for a peer, from `first` on as far as they can be read; the first that cannot is told of.
+/// Reads blocks from `first` up to the first corrupt one, which is reported. Also returns the id of the block before
+/// `first`.
 fn sound_blocks(
     store: &Store,
     damages: &Damages,
@@ -132,11 +135,11 @@ fn sound_blocks(
 ) -> (BlockId, Vec<Block>) {
     let error = match store.blocks(first, last, max_bytes) {
         Ok((previous, blocks)) => return (previous.unwrap_or_default(), blocks),
-        // A peer that wants what is not kept here gets it elsewhere.
+        // This node does not store these blocks, so the peer must get them from another node.
         Err(StoreError::NotHere { .. }) => return Default::default(),
         Err(error) => error,
     };
-    tracing::error!(%first, %last, %error, "blocks for a peer could not be read");
+    tracing::error!(%first, %last, %error, "cannot read blocks for a lagging peer");
     damages.tell(&error);
     let StoreError::DamagedBlock { height, .. } = error else {
         return Default::default();

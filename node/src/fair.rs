@@ -1,29 +1,31 @@
-//! Keeps bounded room for many senders so that none can starve another: how much each may hold of it, and whose turn is
-//! next.
+//! Per-sender quotas and a fair queue, so that no sender can starve another.
 //!
-//! Room: a sender may hold no more than what would still be free after it (the dynamic threshold of Choudhury and
-//! Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998, with factor 1). Alone it gets half
-//! of the room; two get a third each; whoever comes new finds room, whoever floods is refused.
-//! Turns: deficit round robin (Shreedhar and Varghese, 1995), by bytes and a cost for each item.
+//! Quotas: a sender may add an item only while it uses less than the remaining free capacity. This is the dynamic
+//! threshold of Choudhury and Hahne ("Dynamic queue length thresholds for shared-memory packet switches", 1998) with
+//! factor 1. A lone sender gets half of the capacity, and two get a third each. A new sender finds free capacity, while
+//! a flooding one is rejected.
 //!
-//! Invariants: of one sender, what came first is served first; totals are the sums of what each holds; who has a turn
-//! has a lane, and a lane holds something. Where that is broken the thread ends, and the node with it.
+//! Scheduling: deficit round robin (Shreedhar and Varghese, 1995). An item costs its size in bytes plus a fixed amount.
+//!
+//! Invariants: each sender's items are served in FIFO order. The total usage is the sum of the senders' usage. Every
+//! scheduled sender has a sub-queue, and no sub-queue is empty. A violation panics, which stops the node.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 
-/// Bytes that a sender's turn is worth: some twenty small items, so that turns change often within a batch or a block.
+/// The bytes credited to a sender per round: about twenty small items, so that senders alternate often within a batch
+/// or a block.
 const QUANTUM: usize = 16 * 1024;
-/// What an item costs beside its bytes, for its signature is checked and its id and result are kept whatever its
-/// length: without it, whoever sends many small items would get most of what a node can do.
+/// The cost of an item in addition to its size, in bytes. Every transaction needs a signature check and a stored id and
+/// result, so without this cost a sender of many small items would get most of the node's throughput.
 const ITEM_COST: usize = 512;
 
-/// How much may be held.
+/// A limit or a usage, in items and bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Room {
-    /// Items.
+    /// The number of items.
     pub items: usize,
-    /// Bytes of them.
+    /// Their total size in bytes.
     pub bytes: usize,
 }
 
@@ -34,13 +36,13 @@ impl Room {
     }
 
     fn remove(&mut self, bytes: usize) {
-        const NO_MORE: &str = "no more is given back than was taken";
+        const NO_MORE: &str = "no more capacity is released than was acquired";
         self.items = self.items.checked_sub(1).expect(NO_MORE);
         self.bytes = self.bytes.checked_sub(bytes).expect(NO_MORE);
     }
 }
 
-/// Who holds how much of a bounded room.
+/// Tracks how much of a bounded capacity each sender uses.
 #[derive(Debug)]
 pub struct Shares<K> {
     limit: Room,
@@ -49,7 +51,7 @@ pub struct Shares<K> {
 }
 
 impl<K: Copy + Eq + Hash> Shares<K> {
-    /// Nobody holds anything of `limit`.
+    /// Creates quotas for a total capacity of `limit`, all of it unused.
     #[must_use]
     pub fn new(limit: Room) -> Self {
         Self {
@@ -59,7 +61,8 @@ impl<K: Copy + Eq + Hash> Shares<K> {
         }
     }
 
-    /// Whether `sender` may hold one more item, of so many bytes; one of none needs no room for bytes.
+    /// Returns whether `sender` may add an item of `bytes` bytes. An item of zero bytes is checked only against the
+    /// item limit.
     #[must_use]
     pub fn has_room(&self, sender: &K, bytes: usize) -> bool {
         let own = self.each.get(sender).copied().unwrap_or_default();
@@ -68,48 +71,48 @@ impl<K: Copy + Eq + Hash> Shares<K> {
         items < self.limit.items && (bytes == 0 || all <= self.limit.bytes)
     }
 
-    /// `sender` holds one more item.
+    /// Charges one item of `bytes` bytes to `sender`, without checking the quota.
     pub fn take(&mut self, sender: K, bytes: usize) {
         self.held.add(bytes);
         self.each.entry(sender).or_default().add(bytes);
     }
 
-    /// `sender` holds one item less.
+    /// Releases one item of `bytes` bytes that was charged to `sender`.
     pub fn give_back(&mut self, sender: &K, bytes: usize) {
         self.held.remove(bytes);
-        let own = self.each.get_mut(sender).expect("whoever gives back holds something");
+        let own = self.each.get_mut(sender).expect("a sender that releases capacity has acquired some");
         own.remove(bytes);
         if own.items == 0 {
             self.each.remove(sender);
         }
     }
 
-    /// What all hold.
+    /// Returns the total usage of all senders.
     #[must_use]
     pub const fn held(&self) -> Room {
         self.held
     }
 }
 
-/// What one sender waits with.
+/// One sender's queued items, each with its size in bytes.
 #[derive(Debug)]
 struct Lane<T> {
     waiting: VecDeque<(T, usize)>,
-    /// What its turns are worth so far, while something waits.
+    /// The deficit counter: the bytes that this sender may still dequeue. It is discarded when the sub-queue empties.
     credit: usize,
 }
 
-/// Items that wait, each sender's in a lane of its own.
+/// A bounded queue with one sub-queue per sender, served by deficit round robin.
 #[derive(Debug)]
 pub struct FairQueue<K, T> {
     shares: Shares<K>,
     lanes: HashMap<K, Lane<T>>,
-    /// Senders with something that waits, the next one first.
+    /// The senders that have queued items, in the order in which they are served.
     turns: VecDeque<K>,
 }
 
 impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
-    /// An empty queue with room for `limit`.
+    /// Creates an empty queue with a total capacity of `limit`.
     #[must_use]
     pub fn new(limit: Room) -> Self {
         Self {
@@ -119,10 +122,10 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         }
     }
 
-    /// Lets an item of `sender` wait.
+    /// Queues an item of `bytes` bytes for `sender`.
     ///
     /// # Errors
-    /// The item, where there is no room for it.
+    /// Returns the item if it exceeds the sender's quota.
     pub fn push(&mut self, sender: K, item: T, bytes: usize) -> Result<(), T> {
         if !self.shares.has_room(&sender, bytes) {
             return Err(item);
@@ -140,13 +143,13 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         Ok(())
     }
 
-    /// The next one, and its bytes.
+    /// Removes the next item, and returns it with its size in bytes.
     pub fn pop(&mut self) -> Option<(T, usize)> {
-        const NOT_EMPTY: &str = "a lane is there exactly while something waits in it";
+        const NOT_EMPTY: &str = "a sub-queue exists only while it is not empty";
         loop {
-            // None here is the one way to be empty: what follows holds, or the queue is broken.
+            // This is the only place that may report an empty queue. A failed lookup below is a broken invariant.
             let sender = *self.turns.front()?;
-            let lane = self.lanes.get_mut(&sender).expect("whoever has a turn has a lane");
+            let lane = self.lanes.get_mut(&sender).expect("every scheduled sender has a sub-queue");
             let bytes = lane.waiting.front().map(|(_, bytes)| *bytes).expect(NOT_EMPTY);
             let cost = bytes.saturating_add(ITEM_COST);
             if let Some(left) = lane.credit.checked_sub(cost) {
@@ -164,20 +167,21 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         }
     }
 
-    /// About how many go before the next item of `sender` would: as many of each sender as wait of its own.
+    /// Estimates how many items would be served before a new item from `sender`, assuming that every sender has as many
+    /// queued as `sender` does.
     #[must_use]
     pub fn ahead(&self, sender: &K) -> usize {
         let own = self.lanes.get(sender).map_or(0, |lane| lane.waiting.len());
         own.saturating_mul(self.lanes.len()).min(self.shares.held.items)
     }
 
-    /// Forgets everything.
+    /// Removes all items.
     pub fn clear(&mut self) {
         let limit = self.shares.limit;
         *self = Self::new(limit);
     }
 
-    /// What waits.
+    /// Returns the number of items and bytes in the queue.
     #[must_use]
     pub const fn held(&self) -> Room {
         self.shares.held()
@@ -257,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic = "whoever has a turn has a lane"]
+    #[should_panic = "every scheduled sender has a sub-queue"]
     fn a_broken_queue_stops_the_node_and_does_not_look_empty() {
         let mut queue = FairQueue::new(LIMIT);
         flood(&mut queue, 1);
@@ -266,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic = "whoever gives back holds something"]
+    #[should_panic = "a sender that releases capacity has acquired some"]
     fn who_holds_nothing_gives_nothing_back() {
         let mut shares = Shares::new(LIMIT);
         shares.take(1, 100);

@@ -1,13 +1,14 @@
-//! Keeps what must wait for a write: a message that says that something is durable leaves when it is.
+//! Durability barrier: holds an outgoing message until the log write that it depends on is durable.
 //!
-//! Invariants (I20): nothing passes before its write was reported durable, everything does then; what waits leaves in
-//! the order in which it came. Leaves what the messages are, and the writing, to `run` and `log_writer`.
+//! Invariants (I20 in `docs/consensus.md`): no message is released before its write is reported durable, and held
+//! messages are released in arrival order once it is. The event loop sends the messages, and the log writer performs
+//! the writes.
 
 use std::collections::VecDeque;
 
 use quipu_consensus::input::PersistSeq;
 
-/// The gate.
+/// A queue of messages that wait for a log write to become durable.
 #[derive(Debug)]
 pub struct Gate<T> {
     waiting: VecDeque<(PersistSeq, T)>,
@@ -25,7 +26,7 @@ impl<T> Default for Gate<T> {
 }
 
 impl<T> Gate<T> {
-    /// Gives `message` back where it may leave now; otherwise it waits for the write `after`.
+    /// Returns `message` if it may be sent now. Otherwise holds it until the write `after` is durable.
     #[must_use]
     pub fn pass(&mut self, after: Option<PersistSeq>, message: T) -> Option<T> {
         match after {
@@ -37,10 +38,10 @@ impl<T> Gate<T> {
         }
     }
 
-    /// Writes up to `seq` are durable: what leaves with that.
+    /// Records that the writes up to `seq` are durable, and returns the messages that may now be sent.
     pub fn open(&mut self, seq: PersistSeq) -> impl Iterator<Item = T> + '_ {
         self.durable = self.durable.max(Some(seq));
-        // The engine names its writes in their order, so the first that must wait ends the search.
+        // The engine refers to its writes in order, so the search can stop at the first message that must still wait.
         std::iter::from_fn(move || {
             self.waiting
                 .pop_front_if(|(after, _)| *after <= seq)

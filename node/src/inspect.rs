@@ -1,9 +1,9 @@
-//! Keeps the check of everything that comes from peers, before the replica sees it: chain rules, proposers' and
-//! senders' signatures, votes. One thread, so messages of a peer stay in order.
+//! Validation of peer messages before they reach the replica: block validity rules, proposer and transaction
+//! signatures, and votes. It runs on one thread, so each peer's messages stay in order.
 //!
-//! Invariant: an `Event::Engine` holds only blocks that passed `ChainTip::check` on their parents and whose
-//! transactions' signatures were verified, and only votes whose signatures were. Leaves the `executed` quadruple to the
-//! replica.
+//! Invariant: an append in an `Event::Engine` contains only blocks that passed `ChainTip::check` against their parents
+//! and whose transaction signatures were verified. A granted vote contains only verified signatures. The replica checks
+//! the execution commitment.
 
 mod certificates;
 
@@ -35,55 +35,56 @@ use crate::replica::vote_entries;
 use crate::verified::VerifiedMemory;
 use crate::witness::{Suspicion, Witness};
 
-/// Why a message was not passed on.
+/// The reason why a peer's message is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum Finding {
-    /// The bytes are no block.
-    #[error("not a block: {0}")]
+    /// The bytes do not decode as a block.
+    #[error("cannot decode block: {0}")]
     Block(#[from] BlockError),
-    /// The block breaks a rule.
-    #[error("block {height} breaks a rule: {fault}")]
+    /// The block breaks a validity rule.
+    #[error("block {height} is invalid: {fault}")]
     Fault {
-        /// Its height.
+        /// The height of the block.
         height: Height,
-        /// The rule.
+        /// The rule that the block breaks.
         fault: Fault,
     },
-    /// A transaction in it must not be there.
+    /// The block contains an invalid transaction.
     #[error(transparent)]
     Transaction(#[from] signatures::BadTransaction),
-    /// A node starts on another directory than the membership names.
-    #[error("it says hello as incarnation {found}, the membership names {expected}: its directory is another one")]
+    /// The peer runs on a different data directory than the one recorded in the membership.
+    #[error("the peer announced incarnation {found}, but the membership lists {expected}: it is running on a \
+         different data directory")]
     Incarnation {
-        /// In the hello.
+        /// The incarnation in the peer's hello message.
         found: Incarnation,
-        /// In the membership.
+        /// The incarnation in the membership.
         expected: Incarnation,
     },
     /// A granted vote is not signed by its voter.
     #[error("the vote is not signed by its voter")]
     Vote,
-    /// A signature for a certificate is not that of its sender.
-    #[error("the signature of block {height} is not that of its sender, or that is no voter there")]
+    /// A signature for a commit certificate is invalid, or its sender is not a voter.
+    #[error("the signature for block {height} is invalid, or its sender is not a voter at that height")]
     Signature {
-        /// The block's height.
+        /// The height of the signed block.
         height: Height,
     },
-    /// A certificate proves nothing.
-    #[error("a certificate that proves nothing: {0}")]
+    /// A commit certificate is invalid.
+    #[error("invalid certificate: {0}")]
     Certificate(CertificateFault),
 }
 
-/// What is kept of a block that was found good: enough to build on it, and to know it again.
+/// The cached summary of a valid block: enough to validate its children and to recognise it again.
 #[derive(Clone, Debug)]
 pub struct Known {
     tip: Arc<ChainTip>,
-    /// The proposer's, which the hash does not cover.
+    /// The proposer's signature, which the block hash does not cover.
     signature: Option<Signature>,
 }
 
 impl Known {
-    /// What is to be kept of a block that knows the chain it ends.
+    /// Returns the summary of `block`, or `None` if the block has no chain tip.
     #[must_use]
     pub fn of(block: &ChainBlock) -> Option<Self> {
         Some(Self {
@@ -93,40 +94,41 @@ impl Known {
     }
 }
 
-/// What the replica tells of the chain here.
+/// An update about the local chain, from the replica to the validator.
 #[derive(Clone, Debug)]
 pub enum ChainNews {
-    /// It ends with this block now; that may have been made here.
+    /// This block is the new local tip. It may have been built on this node.
     Ends(Known),
-    /// The leader's chain meets it here.
+    /// The leader's chain matches the local chain up to this block.
     Meets(Arc<ChainTip>),
 }
 
-/// Checks messages of peers.
+/// Validates messages from peers.
 pub struct Inspector {
     slot: Slot,
     network: NetworkId,
     verified: Arc<VerifiedMemory>,
-    /// Checked blocks by hash, the youngest last in `order`; at most so many.
+    /// Valid blocks by hash. `order` lists them oldest first, and the oldest are evicted at the cache limit.
     checked: HashMap<Hash, Known>,
     most: usize,
     order: VecDeque<Hash>,
-    /// The end of the committed chain at the start: its block has no entry above.
+    /// The tip of the committed chain at startup. It has no entry in the cache.
     beginning: Arc<ChainTip>,
-    /// The end of the chain here: whatever was looked at since, what follows on it can be judged.
+    /// The local tip. It is kept outside the cache, so that its children can always be validated.
     end: Arc<ChainTip>,
-    /// Where the leader's chain was last found to meet this one.
+    /// The block at which the leader's chain was last found to match the local chain.
     meeting: Arc<ChainTip>,
-    /// What was shown in the place of blocks that are here.
+    /// Headers of branches that compete with the local chain.
     others: Others,
-    /// What everybody has signed.
+    /// The statements that each node has signed recently.
     witness: Witness,
-    /// The certificate that was found valid last.
+    /// The last certificate that was verified.
     judged: Option<Certificate>,
 }
 
 impl Inspector {
-    /// Begins with the stored chain: its base, and the blocks above it.
+    /// Creates a validator from the stored chain: `beginning` is the committed tip, and `stored` yields the blocks
+    /// above it.
     #[must_use]
     pub fn new(
         slot: Slot,
@@ -154,24 +156,24 @@ impl Inspector {
         inspector
     }
 
-    /// Remembers at most so many blocks from now on.
+    /// Sets the maximum number of cached blocks.
     #[must_use]
     pub fn remembering(mut self, most: usize) -> Self {
         self.most = most;
         self
     }
 
-    /// A certified block in the place of one that is here, where a message has shown one since this was last asked.
+    /// Returns the certified fork that messages have revealed since the last call, if any.
     pub fn contradiction(&mut self) -> Option<Contradiction> {
         self.others.take()
     }
 
-    /// Who may have lied, by what messages have shown since this was last asked.
+    /// Returns the possible misbehaviour that messages have revealed since the last call.
     pub fn suspicions(&mut self) -> Vec<Suspicion> {
         self.witness.take()
     }
 
-    /// A peer shows a header, good or not.
+    /// Checks a header from a peer, valid or not, for forks and equivocation.
     fn see(&mut self, stored: &dyn Ancestors, shown: &SignedHeader, hash: Hash) {
         let end = self.end.id().height;
         self.others.see(stored, end, hash, shown);
@@ -180,8 +182,8 @@ impl Inspector {
             .suspect(suspicion.filter(|_| self.is_signed(stored, shown, hash)));
     }
 
-    /// Whether its proposer has signed a header with this hash, by who takes part now and by who did then. What a
-    /// forger shows keeps nobody busy.
+    /// Returns whether the proposer signed this header, with a key from the current membership or from the one that the
+    /// header references. This filters out forged headers before they cause further work.
     fn is_signed(&self, stored: &dyn Ancestors, shown: &SignedHeader, hash: Hash) -> bool {
         let now = Arc::clone(self.end.membership());
         let memberships = [Some(now), stored.membership(shown.header.membership)];
@@ -190,7 +192,7 @@ impl Inspector {
             .any(|(_, key)| signature::verify(&key, &hash, &shown.signature))
     }
 
-    /// Takes note of where the chain here stands: what comes may build on that.
+    /// Records an update about the local chain, so that blocks that extend it can be validated.
     pub fn hear(&mut self, news: ChainNews) {
         match news {
             ChainNews::Ends(known) => {
@@ -201,7 +203,7 @@ impl Inspector {
         }
     }
 
-    /// Takes note of a block that was found good: what comes may build on it.
+    /// Caches a valid block, so that its children can be validated.
     pub fn remember(&mut self, known: Known) {
         let hash = known.tip.id().hash;
         self.witness.block(known.tip.header(), known.signature);
@@ -215,10 +217,10 @@ impl Inspector {
         }
     }
 
-    /// Checks a message of `from`; `stored` is the chain in the store.
+    /// Validates a message from the peer `from`. `stored` is the chain in the store.
     ///
     /// # Errors
-    /// What no honest node sends.
+    /// Fails if the message is one that no honest node sends.
     pub fn inspect(
         &mut self,
         stored: &dyn Ancestors,
@@ -228,8 +230,8 @@ impl Inspector {
         match message {
             Message::Append(append) => self.append(stored, append).map(Message::Append),
             Message::VoteAnswer(mut answer) if answer.granted => {
-                // One for a block that is not known here comes late, for a candidacy of long ago: it does not count,
-                // and is not held against its voter.
+                // A vote that refers to an unknown block is a late response to an old candidacy. It does not count, but
+                // the voter is not at fault.
                 match self.tip(&answer.last.hash) {
                     Some(last) => self.vote(from, &mut answer, &last)?,
                     None => answer.granted = false,
@@ -245,7 +247,8 @@ impl Inspector {
         }
     }
 
-    /// An append of which nothing is known passes without blocks: the engine says what it has instead.
+    /// Validates an append. If none of its blocks has a known parent, it is passed on without blocks, and the engine
+    /// responds with what it has.
     fn append(&mut self, stored: &dyn Ancestors, append: Append<BlockBytes>) -> Result<Append<ChainBlock>, Finding> {
         let (mut append, encoded) = take_blocks(append);
         let mut parent = self.tip(&append.previous.hash);
@@ -260,12 +263,13 @@ impl Inspector {
                 self.others.judge(stored, self.end.id().height, certificate);
             }
             if blocks.is_empty() {
-                // Below what was committed at the start, nothing is remembered: the first known parent is the
-                // beginning.
+                // Blocks below the committed tip at startup are not cached, so the append starts at the first block
+                // whose parent is known.
                 parent = self.tip(&block.header().previous);
             }
             let Some(tip) = parent.clone() else {
-                // The block itself may be the first one that is remembered: it is shown, and what follows is judged.
+                // The parent is unknown, but the block itself may be known. If so, start the append there and validate
+                // the blocks after it.
                 if let Some(known) = self.tip(&block.hash()) {
                     append.previous = known.id();
                 }
@@ -274,7 +278,7 @@ impl Inspector {
             if blocks.is_empty() {
                 append.previous = tip.id();
             }
-            // The hash binds all but the proposer's signature, so a block with both known is the very same.
+            // The hash covers everything except the proposer's signature, so if both match, this is the cached block.
             let known = self.checked.get(&block.hash());
             if let Some(known) = known.filter(|known| known.signature.as_ref() == block.signature()) {
                 parent = Some(Arc::clone(&known.tip));
@@ -297,16 +301,17 @@ impl Inspector {
             .for_each(|known| self.remember(known));
         let beginning = self.beginning.id();
         if blocks.is_empty() && append.previous.height < beginning.height {
-            // Every leader has what was committed: speak of that, so that it goes on from there.
+            // Every leader has the committed blocks. Refer to the committed tip, so that the leader continues from
+            // there.
             append.previous = beginning;
             append.commit = append.commit.max(beginning);
         }
         Ok(with_blocks(append, blocks))
     }
 
-    /// Whether `block` may follow on `parent`, with which `blocks` came, if its proposer's signature is good: that is
-    /// left to `proposers`. `None` where the certificate in it is of a block that is not at hand now: its leader sends
-    /// it again.
+    /// Checks that `block` is a valid child of `parent`, and adds the proposer's signature to `proposers` for batch
+    /// verification. `blocks` are the earlier blocks of the same append. Returns `None` if the block carries a
+    /// certificate for an ancestor that is not available right now; the leader will resend the block.
     fn check(
         &self,
         stored: &dyn Ancestors,
@@ -323,7 +328,7 @@ impl Inspector {
             missed: Cell::new(false),
         };
         let checked = if block.recovery().is_some() {
-            // Those who may sign it are in the block itself.
+            // A forced recovery block itself lists the nodes that may sign it.
             parent.check_among(block, &earlier)
         } else {
             let signature = block.signature().copied();
@@ -343,7 +348,8 @@ impl Inspector {
         }
     }
 
-    /// What another directory of the same key promises binds nobody: it does not even get an answer (M-2, M-3).
+    /// Rejects a hello from a peer that has the right key but a different data directory. Such a peer is not bound by
+    /// that node's earlier promises, so it gets no response (M-2 and M-3 in `docs/consensus.md`).
     fn hello(&self, from: Slot, found: Incarnation) -> Result<(), Finding> {
         match self.end.membership().in_slot(from).next() {
             Some(node) if node.incarnation != found => Err(Finding::Incarnation {
@@ -354,7 +360,8 @@ impl Inspector {
         }
     }
 
-    /// A block that was asked for by its hash, which binds all of it but the signature.
+    /// Validates a repair response. The block was requested by its hash, which covers everything except the proposer's
+    /// signature.
     fn found(&self, stored: &dyn Ancestors, found: Found<BlockBytes>) -> Result<Found<ChainBlock>, Finding> {
         let Found { height, hash, block } = found;
         let block = block.map(|bytes| Block::decode(bytes.as_slice())).transpose()?;
@@ -365,7 +372,7 @@ impl Inspector {
                     checked.map_err(|fault| Finding::Fault { height, fault })?;
                     Some(block)
                 }
-                // The block that tells it is damaged as well, and must come first.
+                // The block that holds the membership is corrupt too, and must be repaired first.
                 None => None,
             },
             block => block,
@@ -374,8 +381,8 @@ impl Inspector {
         Ok(Found { height, hash, block })
     }
 
-    /// The membership under which the proposer of a block signed, whose hash is known to stand in the chain: the one in
-    /// force below it.
+    /// Returns the membership in force just before `block`, which contains its proposer's key. The block's hash must be
+    /// known to be in the chain.
     fn signers(&self, stored: &dyn Ancestors, block: &Block) -> Option<Arc<Membership>> {
         let header = block.header();
         let height = match header.kind {
@@ -388,7 +395,7 @@ impl Inspector {
         stored.membership(height)
     }
 
-    /// Checks all signatures at once; where one is bad, again, to say which.
+    /// Verifies all signatures in one batch. If that fails, verifies them again to find the invalid one.
     fn verify(&self, blocks: &[Block], proposers: &ProposerClaims) -> Result<(), Finding> {
         let transactions: Vec<_> = blocks.iter().flat_map(Block::transactions).collect();
         let known = self.verified.known(&transactions);
@@ -414,7 +421,8 @@ impl Inspector {
         self.checked.get(hash).map(|known| Arc::clone(&known.tip))
     }
 
-    /// Leaves in a vote the signatures that count: its voter may not know this membership.
+    /// Verifies a granted vote, and keeps only the signatures that count. The voter signs with all its keys, because it
+    /// may not know the candidate's membership.
     fn vote(&mut self, from: Slot, answer: &mut VoteAnswer, last: &ChainTip) -> Result<(), Finding> {
         let entries = vote_entries(&answer.signature).ok_or(Finding::Vote)?;
         let statement = VoteStatement {
@@ -439,7 +447,8 @@ impl Inspector {
         if let Some(entry) = counting.first() {
             self.witness.vote((statement, entry.signature));
         }
-        // A voter counts in each majority that lists it: with one key of two it would count in one only.
+        // The engine counts a voter in every voter set that lists it, so the vote is granted only if all its listed
+        // keys have signed.
         answer.granted = !keys.is_empty() && counting.len() == keys.len();
         answer.signature = VoteSignature(codec::encode(&counting));
         Ok(())

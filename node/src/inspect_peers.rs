@@ -1,4 +1,5 @@
-//! Keeps the thread between the network and the replica: each frame of a peer is inspected in order and passed on.
+//! The `inspect` thread, between the network and the event loop. It validates each peer frame in arrival order and
+//! routes it onwards.
 
 use std::time::Instant;
 
@@ -19,20 +20,20 @@ use crate::run::RunEvent;
 use crate::stages::Stages;
 use crate::youngest::Youngest;
 
-/// What becomes of a frame.
+/// The result of validating a frame.
 #[derive(Debug)]
 pub enum Passed {
-    /// It is for the replica.
+    /// The frame is valid, and becomes this event for the replica.
     On(Event),
-    /// Transactions of a peer's clients, for admission.
+    /// The frame carries forwarded transactions, which go to the ingress queue.
     ToAdmission(Vec<TransactionBytes>),
-    /// It speaks of what is not known here, and nothing comes of it.
+    /// The frame refers to an unknown block and is ignored.
     Left,
-    /// A peer sent what no honest node sends.
+    /// The frame is invalid. No honest node sends it.
     Faulty(Finding),
 }
 
-/// Inspects one frame of `from`; `stored` is the chain in the store.
+/// Validates one frame from the peer `from`, and decides where it goes. `stored` is the chain in the store.
 pub fn pass(
     inspector: &mut Inspector,
     stored: &dyn Ancestors,
@@ -82,7 +83,8 @@ pub fn pass(
     }
 }
 
-/// Inspects, and notes how long the transactions of a frame's blocks waited for it and how long it took.
+/// Runs `inspect`. For a valid append, records the queueing and validation times, weighted by its number of
+/// transactions.
 fn timed(stages: &Stages, since: Instant, inspect: impl FnOnce() -> Passed) -> Passed {
     let begun = Instant::now();
     let passed = inspect();
@@ -102,7 +104,7 @@ fn timed(stages: &Stages, since: Instant, inspect: impl FnOnce() -> Passed) -> P
     passed
 }
 
-/// Serves until the network or the replica is gone.
+/// Runs the thread until the network or the event loop is gone.
 pub fn run(
     mut inspector: Inspector,
     stored: &Damages,
@@ -134,7 +136,7 @@ pub fn run(
                 }
                 Passed::Left => None,
                 Passed::Faulty(finding) => {
-                    tracing::error!(%from, %finding, "a peer sent what no honest node sends");
+                    tracing::error!(%from, %finding, "peer sent an invalid message that no honest node sends");
                     Some(Event::Faulty { from })
                 }
             },

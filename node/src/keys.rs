@@ -1,7 +1,8 @@
-//! Keeps the keys that a node signs with: the one in use, and the one that is to follow it in a change of membership.
+//! The node's signing keys: the current key, and the next key during a key rotation.
 //!
-//! Invariant: while joint, a slot may be listed with another key among the outgoing voters, and counts in each majority
-//! only where the key listed there has signed. A node that holds both signs with both, so that it counts as one voter.
+//! In a joint membership, a slot may be listed with one key among the outgoing voters and another among the incoming
+//! voters. It counts towards each majority only if the key listed there has signed. A node that holds both keys signs
+//! with both, so that it counts in both majorities.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Slot;
@@ -9,7 +10,7 @@ use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::vote::SignatureEntry;
 
-/// See the module.
+/// A node's current signing key and, during a key rotation, its next key.
 #[derive(Clone)]
 pub struct Keys {
     in_use: SecretKey,
@@ -17,38 +18,39 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// The key in use, and the next one where there is one already.
+    /// Creates a keyring from the current key and the next key, if there is one.
     #[must_use]
     pub const fn new(in_use: SecretKey, next: Option<SecretKey>) -> Self {
         Self { in_use, next }
     }
 
-    /// The key in use: connections are made with it.
+    /// Returns the current key, which authenticates the node's connections.
     #[must_use]
     pub const fn in_use(&self) -> &SecretKey {
         &self.in_use
     }
 
-    /// The one that is not in use.
+    /// Returns the next key, if there is one.
     #[must_use]
     pub const fn next(&self) -> Option<&SecretKey> {
         self.next.as_ref()
     }
 
-    /// The key of that public half, where it is here.
+    /// Returns the secret key for `public`, if this keyring holds it.
     #[must_use]
     pub fn find(&self, public: &PublicKey) -> Option<&SecretKey> {
         let all = [Some(&self.in_use), self.next.as_ref()];
         all.into_iter().flatten().find(|key| key.public() == *public)
     }
 
-    /// Whether every key that `membership` lists for `slot` is here.
+    /// Returns whether this keyring holds every key that `membership` lists for the voter `slot`.
     #[must_use]
     pub fn suffice(&self, slot: Slot, membership: &Membership) -> bool {
         listed(slot, membership).all(|(_, key)| self.find(&key).is_some())
     }
 
-    /// The key that a block is signed with which follows on `membership`: the incoming one, where it is here.
+    /// Returns the key for signing a block whose parent has `membership`. The incoming key is preferred, if this
+    /// keyring holds it.
     #[must_use]
     pub fn for_block(&self, slot: Slot, membership: &Membership) -> &SecretKey {
         listed(slot, membership)
@@ -56,7 +58,8 @@ impl Keys {
             .unwrap_or(&self.in_use)
     }
 
-    /// As [`Self::sign`] for a membership that is not known here: with every key; whoever knows it takes what counts.
+    /// Like [`Self::sign`], but signs with every key because the membership is unknown. The recipient keeps the
+    /// signatures that count.
     #[must_use]
     pub fn sign_all(&self, slot: Slot, hash: &Hash) -> Vec<SignatureEntry> {
         let next = self.next.as_ref().map(|next| entry(slot, true, next, hash));
@@ -66,7 +69,7 @@ impl Keys {
             .collect()
     }
 
-    /// The signatures of `slot` over `hash`, one for each key that `membership` lists for it and that is here.
+    /// Signs `hash` once with each key that `membership` lists for `slot` and that this keyring holds.
     #[must_use]
     pub fn sign(&self, slot: Slot, membership: &Membership, hash: &Hash) -> Vec<SignatureEntry> {
         let held = listed(slot, membership).filter_map(|(outgoing, key)| Some((outgoing, self.find(&key)?)));
@@ -82,7 +85,8 @@ fn entry(slot: Slot, outgoing: bool, key: &SecretKey, hash: &Hash) -> SignatureE
     }
 }
 
-/// The keys of a voter, and whether each is an outgoing one: one where both sets list the same.
+/// Returns the keys that `membership` lists for the voter `slot`, each with a flag that is set for an outgoing key. A
+/// key that is in both voter sets is returned once, as incoming.
 pub(crate) fn listed(slot: Slot, membership: &Membership) -> impl Iterator<Item = (bool, PublicKey)> {
     let incoming = membership.voters().find(|node| node.slot == slot).map(|node| node.key);
     let outgoing = membership.outgoing.iter().find(|node| node.slot == slot);

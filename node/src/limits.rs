@@ -1,4 +1,4 @@
-//! Keeps every bound of the node in one place: queues, memory, times. Relations are checked at compile time.
+//! The node's limits on queues, memory and time. The relations between them are checked at compile time.
 
 use std::time::Duration;
 
@@ -8,100 +8,108 @@ use quipu_ledger::limits::{BLOCK_CUT_BYTES, MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTI
 use crate::fair::Room;
 use crate::peer_protocol::MAX_PEER_FRAME_BYTES;
 
-/// How often the replica is told the time, ms.
+/// The interval between the replica's ticks, in milliseconds.
 pub const TICK_MS: u64 = 10;
-/// How often peers tell each other their clocks, ms.
+/// How often a node sends its clock reading to its peers, in milliseconds.
 pub const CLOCK_INTERVAL_MS: u64 = 1_000;
 
-/// The watermark file is brought to the disk after this long, ms; between, a power cut may take writings back.
+/// The minimum interval between fsyncs of the watermark file, in milliseconds. A power cut may lose the writes since
+/// the last one.
 pub const WATERMARK_SYNC_MS: u64 = 10_000;
 
-/// While so many transactions wait in a replica, for a block or for their result, no more come in.
+/// The number of transactions in the replica, in the mempool or awaiting a result, at which it stops accepting more.
 ///
-/// The others wait at the door, each sender's in a lane of its own, and are refused there before their signatures cost
-/// anything. Enough to fill many blocks; few enough that whoever was let in has its answer soon.
+/// Further transactions wait in the ingress queue, which rejects excess load before any signature is verified. The
+/// limit is high enough to fill many blocks, and low enough that an admitted transaction gets its response soon.
 pub const ENOUGH_TRANSACTIONS: usize = 4_096;
-/// Where the replica keeps enough of them for so long, a batch comes in all the same, ms.
+/// While the replica is at that limit, it still accepts one batch at this interval, in milliseconds.
 pub const ADMIT_AGAIN_MS: u64 = 1_000;
-/// Longest that a submission waits at a node before it is answered *pending*.
+/// The longest time a submission waits for its result before the node responds with *pending*.
 pub const SUBMIT_WAIT: Duration = Duration::from_secs(30);
-/// Admitted batches that wait for the replica.
+/// The capacity of the channel from admission to the event loop, in batches.
 pub const ADMITTED_QUEUE: usize = 2;
-/// What waits at a leader for a block. Of each room one sender alone gets half, see `fair`.
+/// The capacity of the leader's mempool. As with the other capacities, a single sender can use at most half.
 pub const POOL_ROOM: Room = Room {
     items: 20_480,
     bytes: 64 * 1024 * 1024,
 };
-/// Submissions of own clients that wait for their result.
+/// The capacity for submissions from this node's clients that await their result.
 pub const WAITING_ROOM: Room = Room {
     items: 20_480,
     bytes: 64 * 1024 * 1024,
 };
-/// A transaction that waits for so long is sent to the leader again, ms.
+/// The initial timeout after which a pending transaction is forwarded to the leader again, in milliseconds.
 pub const FORWARD_AGAIN_MS: u64 = 1_000;
-/// Most bytes of transactions in one forwarded frame.
+/// The size at which a frame of forwarded transactions is full, in bytes. The last transaction may exceed it.
 pub const FORWARD_FRAME_BYTES: usize = 512 * 1024;
-/// When a busy node should be tried again at the earliest, ms.
+/// The shortest retry delay that a busy node suggests, in milliseconds.
 pub const RETRY_AFTER_MS: u64 = 50;
-/// And at the latest, ms: what waits before the door may go faster than it did.
+/// The longest retry delay that a busy node suggests, in milliseconds. The delay is capped because the ingress queue
+/// may drain faster than estimated.
 pub const RETRY_AFTER_MOST_MS: u64 = 1_000;
 
-/// Longest that a linearizable read waits for a leader, ms.
+/// The timeout of a linearizable read, in milliseconds. Twice the election timeout is used instead if that is longer.
 pub const READ_WAIT_MS: u64 = 2_000;
-/// Most reads that wait.
+/// The maximum number of pending linearizable reads.
 pub const WAITING_READS: usize = 65_536;
 
-/// Most blocks handed to the executor and not yet executed.
+/// The maximum number of blocks dispatched to the executor and not yet executed.
 pub const EXECUTION_QUEUE_BLOCKS: u64 = 64;
-/// Most bytes of appends that wait until this node has executed what they name.
+/// The maximum size of the appends that a follower defers until its execution catches up, in bytes.
 pub const HELD_BYTES: u64 = 32 * 1024 * 1024;
-/// An idle leader names what was executed after this long without a block, ms.
+/// How long an idle leader waits after its last block before it proposes an empty block that commits to the latest
+/// execution results, in milliseconds.
 pub const IDLE_NAMING_MS: u64 = 100;
-/// A leader asks for signatures for a certificate so often at most, ms: each time costs every node some 0.1 ms of its
-/// processor.
+/// The minimum interval between a leader's requests for commit signatures, in milliseconds. Each request costs every
+/// node about 0.1 ms of CPU time.
 pub const CERTIFY_INTERVAL_MS: u64 = 20;
-/// Where no certificate comes of it for so long, it asks for another block, ms.
+/// How long a leader waits for a certificate before it requests signatures for a newer block, in milliseconds.
 pub const CERTIFY_AGAIN_MS: u64 = 3_000;
-/// A learner that has kept up for so long can be made a voter, ms.
+/// How long a learner must stay caught up before it can be promoted to voter, in milliseconds.
 pub const PROMOTION_MS: u64 = 2_000;
-/// A block with fewer bytes of transactions is made only when no other waits for its commit.
+/// A block with fewer bytes of transactions than this is built only when all earlier blocks are committed.
 pub const SMALL_BLOCK_BYTES: usize = 32 * 1024;
-/// While a leader has yet to execute so many committed blocks, it lets the next one grow.
+/// A leader with this many committed but unexecuted blocks delays the next block, so that it grows larger.
 pub const UNEXECUTED_BLOCKS: u64 = 3;
-/// But no longer than this, ms: followers answer their clients without the leader's execution.
+/// The limit on that delay, in milliseconds. Followers can respond to their clients without waiting for the leader's
+/// execution.
 pub const EXECUTION_WAIT_MS: u64 = 50;
-/// A leader with this many uncommitted blocks waits for a full one.
+/// A leader with this many uncommitted blocks proposes only full blocks.
 pub const UNCOMMITTED_BLOCKS: u64 = 4;
 
-/// Transactions that wait for the verifier.
+/// The capacity of the ingress queue.
 pub const ADMISSION_ROOM: Room = Room {
     items: 8_192,
     bytes: 64 * 1024 * 1024,
 };
-/// Whoever would wait longer than this for the verifier is refused at once, ms.
+/// A submission whose estimated wait in the ingress queue exceeds this is rejected at once, in milliseconds.
 ///
-/// Clients leave a node that answers nothing for a second: whatever a node takes, it must be able to finish by then.
+/// Clients give up on a node that sends no response for a second, so a node must be able to finish what it accepts
+/// within that time.
 pub const ADMISSION_WAIT_MS: u64 = 250;
-/// Most transactions verified in one batch.
+/// The maximum number of transactions in an admission batch.
 pub const ADMISSION_BATCH: usize = 512;
-/// A batch ends with the transaction that brings it to so many bytes: what has left the door counts in no room.
+/// An admission batch ends with the transaction that brings it to this size, in bytes. The limit is needed because a
+/// batch that has left the ingress queue counts against no quota.
 pub const ADMISSION_BATCH_BYTES: usize = 1024 * 1024;
-/// Frames of peers that wait for the inspector.
+/// The capacity of the queue of peer frames that await validation.
 ///
-/// Each may hold a whole frame, so few may wait: a full queue holds the peers' streams back.
+/// It is small because each entry may be a frame of the maximum size. A full queue applies backpressure to the peers'
+/// streams.
 pub const PEER_QUEUE: usize = 64;
-/// Suspicions that wait for whoever keeps evidence.
+/// The capacity of the queue of candidates for the evidence thread.
 pub const SUSPICION_QUEUE: usize = 64;
-/// Events that wait for the replica.
+/// The capacity of the event loop's event queue.
 pub const EVENT_QUEUE: usize = 4_096;
-/// Most events that the loop takes before it lets things flow.
+/// The maximum number of events that the event loop takes in one iteration, before it advances the replica.
 pub const EVENTS_AT_ONCE: usize = 1_024;
-/// Checked blocks that the inspector remembers.
+/// The number of valid blocks that the message validator caches.
 pub const REMEMBERED_BLOCKS: usize = 2_048;
-/// Verified transactions that a node remembers, in each of two generations.
+/// The number of transactions in each of the signature cache's two generations. It also bounds the replica's set of
+/// recently executed ids.
 pub const REMEMBERED_TRANSACTIONS: usize = 65_536;
 
-/// Times and sizes of the ordering engine.
+/// The timeouts and size limits of the Raft engine.
 pub const ENGINE_SETTINGS: Settings = Settings {
     election_min_ms: 300,
     election_max_ms: 600,
@@ -111,36 +119,39 @@ pub const ENGINE_SETTINGS: Settings = Settings {
     append_bytes: 1024 * 1024,
     window_bytes: 8 * 1024 * 1024,
     uncommitted_bytes: 16 * 1024 * 1024,
-    // Decoded and encoded, a block takes some five times its bytes.
+    // A cached block is held both decoded and encoded, and takes about five times its encoded size.
     cache_bytes: 8 * 1024 * 1024,
     near_blocks: 100,
 };
 
-// A message of the engine may be one block over its size; its frame must hold it.
+// An append may exceed its size limit by one block, and must still fit in a frame.
 const _: () = assert!(ENGINE_SETTINGS.append_bytes < (MAX_PEER_FRAME_BYTES - MAX_BLOCK_BYTES - 4096) as u64);
 const _: () = assert!(FORWARD_FRAME_BYTES + MAX_TRANSACTION_BYTES + 4096 < MAX_PEER_FRAME_BYTES);
 const _: () = assert!(ENGINE_SETTINGS.election_min_ms >= 4 * ENGINE_SETTINGS.heartbeat_ms);
-// What is on its way to a follower can be sent again without the disk.
+// Blocks in flight to a follower can be resent without reading the disk.
 const _: () = assert!(ENGINE_SETTINGS.cache_bytes >= ENGINE_SETTINGS.window_bytes);
 const _: () = assert!(BLOCK_CUT_BYTES < MAX_BLOCK_BYTES);
-// A voter that was not heard says its signature again after an election timeout; another block would make that useless.
+// A voter whose signature was lost resends it after an election timeout. Moving on to a newer block too early would
+// waste that.
 const _: () = assert!(CERTIFY_AGAIN_MS >= 4 * ENGINE_SETTINGS.election_max_ms);
 
-// Each room holds the largest transaction of many senders at a time: of what is free, a sender gets half.
+// Each capacity fits a transaction of the maximum size from many senders at once, although a sender gets only half of
+// what is free.
 const _: () = assert!(is_shared(POOL_ROOM) && is_shared(WAITING_ROOM) && is_shared(ADMISSION_ROOM));
-// One sender alone has room for more than a full block, so a leader need not wait for others to fill it.
+// A single sender's quota exceeds a full block, so a leader can fill a block without other senders.
 const _: () = assert!(POOL_ROOM.bytes / 2 > BLOCK_CUT_BYTES && POOL_ROOM.items / 2 > MAX_BLOCK_TRANSACTIONS);
-// The admitter never finds less than a batch where one sender has filled its share.
+// A single sender's quota fills at least one admission batch.
 const _: () = assert!(ADMISSION_ROOM.items / 2 >= ADMISSION_BATCH);
-// Of what the replica takes before it has enough, one sender alone is refused nothing.
+// A single sender does not reach its quota before the replica stops accepting transactions.
 const _: () = assert!(POOL_ROOM.items / 2 > ENOUGH_TRANSACTIONS + ADMISSION_BATCH);
 const _: () = assert!(WAITING_ROOM.items / 2 > ENOUGH_TRANSACTIONS + ADMISSION_BATCH);
-// Whatever waits at a leader is still known as verified when it comes in a block.
+// The signature cache can hold the whole mempool, so its transactions are not verified again when they arrive in a
+// block.
 const _: () = assert!(REMEMBERED_TRANSACTIONS >= POOL_ROOM.items);
-// A client that is told to come again does so before a transaction is sent again to a silent leader.
+// A client that is told to retry does so before the node would forward the transaction again to an unresponsive leader.
 const _: () = assert!(RETRY_AFTER_MS < RETRY_AFTER_MOST_MS && RETRY_AFTER_MS < FORWARD_AGAIN_MS);
 const _: () = assert!(FORWARD_AGAIN_MS < READ_WAIT_MS);
-// All rooms together, and the frames before them, stay well below what a node may take of its machine: 600 MiB.
+// All capacities together, plus the queued peer frames, stay well below the node's memory budget of 600 MiB.
 const _: () = assert!(
     POOL_ROOM.bytes + WAITING_ROOM.bytes + ADMISSION_ROOM.bytes + PEER_QUEUE * MAX_PEER_FRAME_BYTES < 512 * 1024 * 1024
 );

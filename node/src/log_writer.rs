@@ -1,8 +1,9 @@
-//! Keeps the one thread that writes the log: each drain of its queue is one atomic, synced batch (natural group
+//! The log writer thread. It drains its queue and writes the contents as one atomic batch with at most one fsync (group
 //! commit).
 //!
-//! Invariants: completions leave in the order of the writes; after a failed write nothing more is written (rule P9).
-//! The watermark is written after the batch that it speaks of and before anybody is told.
+//! Invariants: completions are reported in the order of the writes. After a failed write, nothing more is written (P9
+//! in `docs/consensus.md`). The watermark is written after the batch that it describes, and before that batch is
+//! reported durable.
 
 use std::iter;
 use std::sync::Arc;
@@ -26,52 +27,54 @@ use crate::run::RunEvent;
 use crate::stages::Stages;
 use crate::watermark::WatermarkFile;
 
-/// Most writes in one batch.
+/// The maximum number of queued tasks that join the first one in a batch.
 const MAX_DRAIN: usize = 256;
 
-/// What there is to write.
+/// A task for the log writer.
 #[derive(Debug)]
 pub enum Task {
-    /// What the engine asked for.
+    /// A write requested by the engine.
     Write(Write),
-    /// The newest certificate. Its block was handed over before. Nobody waits for it, and a lost one is made again.
+    /// The newest certificate, whose block was queued earlier. Its completion is not reported, and a lost certificate
+    /// is created again.
     Certify(Certificate),
 }
 
-/// One write that the engine asked for.
+/// A log write requested by the engine.
 #[derive(Debug)]
 pub struct Write {
-    /// Its number.
+    /// The sequence number under which its completion is reported.
     pub seq: PersistSeq,
-    /// What to change.
+    /// The changes to the log.
     pub operations: Vec<LogOperation<ChainBlock>>,
-    /// Whether it must be durable before it counts.
+    /// Whether the write must be fsynced before its completion is reported.
     pub sync: bool,
-    /// How many transactions it appends.
+    /// The number of transactions that it appends.
     pub transactions: u64,
-    /// When it was handed over.
+    /// When the write was queued.
     pub since: Instant,
 }
 
-/// What it writes to.
+/// The state of the log writer thread.
 #[derive(Debug)]
 pub struct LogWriter {
-    /// The log.
+    /// The store that holds the log.
     pub store: Store,
-    /// What was promised, beside it.
+    /// The watermark file, which is kept outside the store.
     pub watermark: WatermarkFile,
-    /// Where blocks that are written back are counted.
+    /// Holds the counter of repaired blocks.
     pub damages: Damages,
-    /// Where times are counted.
+    /// The latency histograms in which write times are recorded.
     pub stages: Arc<Stages>,
 }
 
-/// What a drain of the queue comes to.
+/// The tasks from one drain of the queue, merged into a single write.
 struct Batch {
     log: Vec<LogChange>,
-    /// Synced if one write of it must be.
+    /// Set if any of the writes requires an fsync.
     sync: bool,
-    /// The last watermark; of what is not synced none may be noted.
+    /// The last watermark in the batch. `None` if the batch is not fsynced, because the watermark may describe only
+    /// durable data.
     promise: Option<Promise>,
 }
 
@@ -95,12 +98,13 @@ impl Batch {
 }
 
 impl LogWriter {
-    /// Serves the queue until its sender is gone or a write fails.
+    /// Runs the thread until the queue is closed or a write fails.
     pub fn run(mut self, queue: &Receiver<Task>, events: &Sender<RunEvent>) {
         let mut synced = Instant::now();
         while let Ok(first) = queue.recv() {
             let mut drained = Vec::new();
-            // Each is kept: where they lie far apart, others cannot be shown the headers between them.
+            // Store every certificate, not only the newest. If certificates are too far apart, the headers between them
+            // cannot be proven to other nodes.
             let mut certificates = Vec::new();
             for task in iter::once(first).chain(queue.try_iter().take(MAX_DRAIN)) {
                 match task {
@@ -114,7 +118,7 @@ impl LogWriter {
             let written = self.write(Batch::of(drained, certificates), &mut synced);
             self.stages.log.served(begun, count);
             if let Err(error) = &written {
-                tracing::error!(%error, "writing the log failed; the node stops");
+                tracing::error!(%error, "log write failed; stopping the node");
             }
             for seq in seqs {
                 let event = match &written {
@@ -131,7 +135,7 @@ impl LogWriter {
         }
     }
 
-    /// Notes how long each write waited; answers with how many transactions they append.
+    /// Records how long each write was queued, and returns the total number of transactions that they append.
     fn waited(&self, drained: &[Write], now: Instant) -> u64 {
         drained.iter().fold(0, |count, write| {
             let waited = now.saturating_duration_since(write.since);
@@ -140,18 +144,18 @@ impl LogWriter {
         })
     }
 
-    /// Writes a drain of the queue as one batch, and then the last watermark of it.
+    /// Writes the batch to the store, and then its watermark to the watermark file.
     fn write(&mut self, batch: Batch, synced: &mut Instant) -> Result<(), String> {
         let Batch { log, sync, promise } = batch;
         self.store.write_log(&log, sync).map_err(|error| error.to_string())?;
         for change in &log {
             if let LogChange::Restore(block) = change {
                 self.damages.tally().repaired.fetch_add(1, Ordering::Relaxed);
-                tracing::info!(block = %block.id(), "a damaged block was written back");
+                tracing::info!(block = %block.id(), "repaired a corrupt block");
             }
         }
         if let Some(promise) = promise {
-            let failed = |error: std::io::Error| format!("the watermark file: {error}");
+            let failed = |error: std::io::Error| format!("cannot write the watermark file: {error}");
             self.watermark.write(&promise).map_err(failed)?;
             if synced.elapsed() >= Duration::from_millis(WATERMARK_SYNC_MS) {
                 *synced = Instant::now();
@@ -164,14 +168,14 @@ impl LogWriter {
 
 impl Drop for LogWriter {
     fn drop(&mut self) {
-        // For a clean stop; what it cannot bring to the disk now, a power cut may take back.
+        // Make the latest watermark durable on a clean shutdown. If this fails, a power cut may lose it.
         if let Err(error) = self.watermark.sync() {
-            tracing::warn!(%error, "the watermark file could not be synced");
+            tracing::warn!(%error, "cannot fsync the watermark file");
         }
     }
 }
 
-/// The engine's wish in the store's words.
+/// Converts a log operation of the engine to the store's log changes.
 #[must_use]
 pub fn changes(operation: LogOperation<ChainBlock>) -> Vec<LogChange> {
     match operation {
@@ -196,7 +200,7 @@ pub fn changes(operation: LogOperation<ChainBlock>) -> Vec<LogChange> {
                 accepted_in: promise.accepted_in,
             },
         }],
-        // Not the store's: it stands beside it.
+        // The watermark goes to its own file, not to the store.
         LogOperation::Watermark(_) => Vec::new(),
         LogOperation::Signed { view, block } => vec![LogChange::Signed(SignedRecord { view, block })],
         LogOperation::Start(number) => vec![LogChange::Start(number)],
@@ -223,7 +227,7 @@ mod tests {
         }
     }
 
-    /// On a slow disk thousands of blocks are certified before a drain ends.
+    /// On a slow disk, thousands of blocks can be certified while one batch is being written.
     #[test]
     fn every_certificate_that_waits_for_the_disk_is_kept() {
         let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());

@@ -1,9 +1,9 @@
-//! Keeps who takes part now, as everybody outside of the replica needs it: whose transactions are let in, and who may
-//! connect.
+//! Publishes the current membership to the threads outside the replica, which use it to decide whose transactions to
+//! admit and who may connect.
 //!
-//! Invariants: rights are those of the last committed membership; a connection is allowed while its key is in any
-//! membership from that one on, and for a while after it has left, so that a node that leaves or changes its key hears
-//! of it. Leaves deciding who takes part to the chain, and closing connections to `network`.
+//! Permissions come from the last committed membership. A node may connect while its key is in that membership or a
+//! later one, and for a grace period afterwards, so that it learns of its own removal or key rotation. The network
+//! layer closes connections that are no longer allowed.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,19 +19,19 @@ use crate::config::Contact;
 use crate::network::{Directory, PeerAddress};
 use crate::status;
 
-/// How long those who have left may still connect.
+/// How long the nodes of the previous membership may still connect.
 const FAREWELL: Duration = Duration::from_secs(60);
 
-/// A membership, and the height of the block that carries it.
+/// A membership, and the height of the block that contains it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// Of its block.
+    /// The height of the membership block.
     pub height: Height,
-    /// Who takes part.
+    /// The membership in that block.
     pub membership: Arc<Membership>,
 }
 
-/// The last committed membership, for whoever asks. Cheap to clone.
+/// A read handle for the last committed membership. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Members {
     membership: watch::Receiver<Arc<Membership>>,
@@ -39,7 +39,7 @@ pub struct Members {
 }
 
 impl Members {
-    /// One that never changes.
+    /// Creates a handle whose membership never changes.
     #[must_use]
     pub fn fixed(membership: Arc<Membership>) -> Self {
         Self {
@@ -48,7 +48,7 @@ impl Members {
         }
     }
 
-    /// As it is now.
+    /// Returns the last committed membership.
     #[must_use]
     pub fn now(&self) -> Arc<Membership> {
         Arc::clone(&self.membership.borrow())
@@ -60,31 +60,32 @@ impl Members {
     }
 }
 
-/// What a change means for this node.
+/// The effect of a membership change on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// It goes on.
+    /// The node continues as before.
     Kept,
-    /// It must begin again: with a key that it has, and does not use yet, or that was laid ready since its start.
+    /// The node must restart, either to switch to its next key or to load a next key file that was created after
+    /// startup.
     OtherKey,
-    /// It is no member any more.
+    /// The node was removed from the membership.
     Gone,
 }
 
-/// This node, as far as that matters here.
+/// This node's slot and public keys, used to work out how a membership change affects it.
 #[derive(Clone, Debug)]
 pub struct Own {
-    /// Its slot.
+    /// The node's slot.
     pub slot: Slot,
-    /// The key in use.
+    /// The current key.
     pub key: PublicKey,
-    /// The next one, where it was there at the start.
+    /// The next key, if its file existed at startup.
     pub next_key: Option<PublicKey>,
-    /// Where the next one would be.
+    /// The path at which the next key is expected.
     pub next_key_file: PathBuf,
 }
 
-/// Tells everybody of each change.
+/// Publishes each membership change to the other threads.
 #[derive(Debug)]
 pub struct Roll {
     own: Own,
@@ -92,16 +93,17 @@ pub struct Roll {
     directory: watch::Sender<Arc<Directory>>,
     contacts: Arc<[Contact]>,
     committed: Standing,
-    /// The one that follows, while that is not committed.
+    /// The appended membership that is not committed yet, if any.
     next: Option<Arc<Membership>>,
-    /// What others have told of a membership that the own chain does not reach yet.
+    /// A membership learned from peers, which the local chain has not reached yet.
     told: Option<Standing>,
-    /// The one before the committed one, until then.
+    /// The previous committed membership, and the end of its grace period.
     former: Option<(Arc<Membership>, Instant)>,
 }
 
 impl Roll {
-    /// Begins with the chain as it is stored; `told` is what others said where that does not name this node.
+    /// Starts from the committed membership in the store. If that does not list this node, `told` is a newer membership
+    /// learned from peers.
     #[must_use]
     pub fn new(own: Own, committed: Standing, told: Option<Standing>) -> Self {
         let roll = Self {
@@ -125,7 +127,7 @@ impl Roll {
         self
     }
 
-    /// The last committed membership, now and later.
+    /// Returns a handle that follows the last committed membership.
     #[must_use]
     pub fn members(&self) -> Members {
         Members {
@@ -134,13 +136,13 @@ impl Roll {
         }
     }
 
-    /// Who may connect, now and later.
+    /// Returns a receiver that follows the set of peers and clients that may connect.
     #[must_use]
     pub fn directory(&self) -> watch::Receiver<Arc<Directory>> {
         self.directory.subscribe()
     }
 
-    /// A role as operators say it: who has no vote only learns.
+    /// Returns the name of `role` as shown to operators. A follower without a vote is a "learner".
     #[must_use]
     pub fn role(&self, role: Role) -> &'static str {
         let node = self.committed.membership.node(self.own.slot);
@@ -151,7 +153,7 @@ impl Roll {
         }
     }
 
-    /// The chain has come to another membership. Answers with what that means for this node.
+    /// Publishes a new committed membership and the uncommitted one, if any. Returns the effect on this node.
     pub fn change(&mut self, committed: Standing, next: Option<Arc<Membership>>) -> Place {
         let place = self.place(&committed.membership, next.as_deref());
         if committed.height != self.committed.height {
@@ -175,7 +177,8 @@ impl Roll {
         if settled && named.is_some_and(|key| key != own.key && held(key)) {
             return Place::OtherKey;
         }
-        // Only once: a file that is there and holds another key is of no use.
+        // Restart only if no next key was loaded. A file with the wrong key would otherwise cause a restart at every
+        // change.
         if coming.is_some_and(|key| !held(key)) && own.next_key.is_none() && own.next_key_file.exists() {
             return Place::OtherKey;
         }
@@ -183,7 +186,7 @@ impl Roll {
         if gone { Place::Gone } else { Place::Kept }
     }
 
-    /// Time passed.
+    /// Ends the previous membership's grace period when it is due. Call it periodically.
     pub fn tick(&mut self) {
         if self.former.take_if(|(_, until)| *until <= Instant::now()).is_some() {
             self.tell();
@@ -206,10 +209,10 @@ impl Roll {
     }
 }
 
-/// The nodes of all these, each key and address once; the ones that count most first.
+/// Returns the peers of all `memberships` without duplicates, in the order of the memberships.
 fn peers(memberships: &[&Arc<Membership>], contacts: &[Contact], own: Slot) -> Vec<PeerAddress> {
     let mut peers = Vec::new();
-    // While a node changes its key it still has the outgoing one.
+    // A node that is rotating its key still connects with the outgoing one.
     let nodes = memberships
         .iter()
         .flat_map(|membership| membership.outgoing.iter().chain(&membership.nodes));
@@ -224,7 +227,8 @@ fn peers(memberships: &[&Arc<Membership>], contacts: &[Contact], own: Slot) -> V
     peers
 }
 
-/// Who may call: members, administrators, and nodes that look for their place.
+/// Returns the keys that may connect as clients: members, administrators, and nodes (which need to look up their own
+/// slot).
 fn callers(membership: &Membership) -> impl Iterator<Item = PublicKey> {
     let members = membership.members.iter().map(|member| member.key);
     let administrators = membership.organisations.iter().map(|organisation| organisation.key);
@@ -233,7 +237,7 @@ fn callers(membership: &Membership) -> impl Iterator<Item = PublicKey> {
         .chain(membership.nodes.iter().map(|node| node.key))
 }
 
-/// Where to look for a node: at its contacts, then at its address in the chain.
+/// Returns the addresses to dial for a node: its configured contacts first, then its address in the chain.
 fn addresses(node: &Node, contacts: &[Contact]) -> impl Iterator<Item = PeerAddress> {
     let contacts = contacts.iter().map(Contact::endpoint);
     let overrides = contacts.filter(|contact| contact.key == node.key);

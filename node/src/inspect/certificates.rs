@@ -1,7 +1,8 @@
-//! Keeps the check of what peers say of certificates: a voter's signature, a whole certificate, and one in a block, for
-//! which earlier blocks of its chain are needed.
+//! Validation of commit signatures and certificates from peers, including the lookup of the ancestors that a
+//! certificate in a block refers to.
 //!
-//! Invariant: who speaks of a block that is not at hand here is not called faulty for it; what it says is left.
+//! Invariant: a signature or certificate for a block that this node does not have is ignored, and its sender is not
+//! treated as faulty.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -21,17 +22,18 @@ use super::{Finding, Inspector};
 use crate::chain_block::ChainBlock;
 use crate::keys::listed;
 
-/// A signature that was verified.
+/// A voter's verified signature for a commit certificate.
 #[derive(Clone, Debug)]
 pub struct Signed {
-    /// The chain that ends with the block that was signed.
+    /// The chain tip that ends with the signed block.
     pub tip: Arc<ChainTip>,
-    /// As it stands in a certificate.
+    /// The signature, in the form in which a certificate lists it.
     pub entry: SignatureEntry,
 }
 
 impl Signed {
-    /// What a voter signs of the block that `tip` ends with: it accepted it in the block's own term.
+    /// Returns the statement that a voter signs for the block at `tip`: that it accepted the block in the block's own
+    /// term.
     #[must_use]
     pub fn statement(tip: &ChainTip) -> CommitStatement {
         let BlockId { height, term, hash } = tip.id();
@@ -47,11 +49,11 @@ impl Signed {
 }
 
 impl Inspector {
-    /// Checks that `from` has signed `block`. `None` where that block is not known here (any more); it may still tell
-    /// that `from` has signed another one in its place.
+    /// Verifies that `from` signed `block`. Returns `None` if the block is unknown or no longer cached, in which case
+    /// the signature is still checked for equivocation.
     ///
     /// # Errors
-    /// Where the signature is not that of `from`, or that is no voter at this block.
+    /// Fails if the signature is invalid, or if `from` is not a voter at that block.
     pub fn signed(
         &mut self,
         from: Slot,
@@ -82,7 +84,7 @@ impl Inspector {
         Ok(Some(Signed { tip, entry }))
     }
 
-    /// A signature for a block that is not here: it is late, or early, or of another history.
+    /// Checks a signature for an unknown block for equivocation. The signature is late, early, or for another branch.
     fn signed_unknown(&mut self, from: Slot, block: BlockId, signature: Signature) {
         let statement = CommitStatement {
             network: self.network,
@@ -98,11 +100,11 @@ impl Inspector {
         }
     }
 
-    /// Whether a certificate that came by itself is valid; `false` where its block is not known here. `shown` is what
-    /// its sender says that the header of that block is.
+    /// Verifies a certificate that was sent outside a block. Returns `false` if the certified block is unknown. `shown`
+    /// is the header that the sender claims for that block.
     ///
     /// # Errors
-    /// Where it proves nothing.
+    /// Fails if the certificate is invalid.
     pub fn certificate(
         &mut self,
         stored: &dyn Ancestors,
@@ -124,7 +126,7 @@ impl Inspector {
         let Some((header, membership)) = known else {
             return Ok(false);
         };
-        // Everybody tells of the same one, again and again.
+        // Every peer sends the same certificate repeatedly, so verify it only once.
         if self.judged.as_ref() != Some(certificate) {
             certificate::judge(certificate, &header, &membership).map_err(Finding::Certificate)?;
             self.witness.certificate(&header, certificate);
@@ -134,20 +136,23 @@ impl Inspector {
     }
 }
 
-/// The blocks below one that is judged: those that came with it, those that are remembered, those that are stored.
+/// The ancestors of a block under validation. They are looked up in the same append, then in the cache, then in the
+/// store.
 pub(super) struct Earlier<'a> {
     pub(super) inspector: &'a Inspector,
     pub(super) stored: &'a dyn Ancestors,
-    /// The parent of the block that is judged.
+    /// The parent of the block under validation.
     pub(super) parent: &'a ChainTip,
-    /// What came with it, up to the parent.
+    /// The earlier blocks of the same append, up to the parent.
     pub(super) blocks: &'a [ChainBlock],
-    /// Whether a block was looked for that is not at hand: the verdict says nothing then.
+    /// Whether a lookup failed for an ancestor that should exist. If so, a validation failure does not show that the
+    /// block is invalid.
     pub(super) missed: Cell<bool>,
 }
 
 impl Earlier<'_> {
-    /// Follows the hashes down to `height`. From where the store has the same chain, it answers: nothing below differs.
+    /// Follows parent hashes down to `height`. Once the walk reaches a block that the store also has, the store
+    /// answers, because the two chains are identical below it.
     fn find<T>(
         &self,
         height: Height,
@@ -177,7 +182,7 @@ impl Earlier<'_> {
             .or_else(|| self.inspector.tip(hash))
     }
 
-    /// Notes what should be there and is not.
+    /// Sets `missed` if an ancestor that should exist was not found.
     fn or_missed<T>(&self, height: Height, found: Option<T>) -> Option<T> {
         if found.is_none() && height < self.parent.id().height {
             self.missed.set(true);
