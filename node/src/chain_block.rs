@@ -122,7 +122,10 @@ pub fn take_blocks<B>(mut append: Append<B>) -> (Append<B>, Vec<B>) {
 
 /// Returns the append with its blocks replaced by `blocks`.
 #[must_use]
-#[expect(clippy::needless_pass_by_value, reason = "the append's own blocks are dropped and replaced")]
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "the append's own blocks are dropped and replaced"
+)]
 pub fn with_blocks<A, B>(append: Append<A>, blocks: Vec<B>) -> Append<B> {
     let Append {
         term,

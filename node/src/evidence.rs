@@ -77,7 +77,9 @@ impl Files {
             });
             match guilty {
                 Some(guilty) => self.note(&guilty, &path),
-                None => tracing::warn!(path = %path.display(), "ignoring a file that is named like evidence but is not valid evidence"),
+                None => {
+                    tracing::warn!(path = %path.display(), "ignoring a file that is named like evidence but is not valid evidence")
+                }
             }
         }
     }
@@ -230,7 +232,11 @@ pub(crate) fn keep_overruled(
 ) -> String {
     let path = dir(store).join(name);
     let (path, bytes, use_of_it) = match found {
-        Ok(Some(overruled)) => (path, overruled.encode(), "can be checked with `quipu evidence verify`".to_owned()),
+        Ok(Some(overruled)) => (
+            path,
+            overruled.encode(),
+            "can be checked with `quipu evidence verify`".to_owned(),
+        ),
         other => {
             let why = other.err().map_or_else(
                 || "the certified branch does not extend a block that this node has".to_owned(),

@@ -80,7 +80,10 @@ impl<K: Copy + Eq + Hash> Shares<K> {
     /// Releases one item of `bytes` bytes that was charged to `sender`.
     pub fn give_back(&mut self, sender: &K, bytes: usize) {
         self.held.remove(bytes);
-        let own = self.each.get_mut(sender).expect("a sender that releases capacity has acquired some");
+        let own = self
+            .each
+            .get_mut(sender)
+            .expect("a sender that releases capacity has acquired some");
         own.remove(bytes);
         if own.items == 0 {
             self.each.remove(sender);
@@ -149,7 +152,10 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         loop {
             // This is the only place that may report an empty queue. A failed lookup below is a broken invariant.
             let sender = *self.turns.front()?;
-            let lane = self.lanes.get_mut(&sender).expect("every scheduled sender has a sub-queue");
+            let lane = self
+                .lanes
+                .get_mut(&sender)
+                .expect("every scheduled sender has a sub-queue");
             let bytes = lane.waiting.front().map(|(_, bytes)| *bytes).expect(NOT_EMPTY);
             let cost = bytes.saturating_add(ITEM_COST);
             if let Some(left) = lane.credit.checked_sub(cost) {

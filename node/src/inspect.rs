@@ -53,8 +53,10 @@ pub enum Finding {
     #[error(transparent)]
     Transaction(#[from] signatures::BadTransaction),
     /// The peer runs on a different data directory than the one recorded in the membership.
-    #[error("the peer announced incarnation {found}, but the membership lists {expected}: it is running on a \
-         different data directory")]
+    #[error(
+        "the peer announced incarnation {found}, but the membership lists {expected}: it is running on a \
+         different data directory"
+    )]
     Incarnation {
         /// The incarnation in the peer's hello message.
         found: Incarnation,

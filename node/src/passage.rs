@@ -1,7 +1,8 @@
-//! Keeps when blocks and transactions passed each point of the loop, until the next point tells how long that took.
+//! Timestamps of blocks and transactions in flight. The event loop records when each reaches a pipeline stage, and
+//! derives the stage's latency when it reaches the next.
 //!
-//! Invariants: nothing here is part of a decision; what is kept is bounded, and where it is not known when something
-//! came, no time is recorded for it.
+//! Invariants: no decision depends on these timestamps. Their number is bounded, and no latency is recorded for an item
+//! whose start time is unknown.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -17,14 +18,14 @@ use quipu_ledger::transaction::SignedTransaction;
 use crate::chain_block::ChainBlock;
 use crate::stages::Stages;
 
-/// One in so many transactions of the pool is looked at; which ones, their ids say.
+/// Mempool latency is measured for one in this many transactions, selected by id.
 pub const SAMPLE: u64 = 8;
-/// Most transactions that are looked at, at a time.
+/// The maximum number of sampled transactions tracked at once.
 const MAX_SAMPLED: usize = 16_384;
-/// Most blocks that are looked at, at a time.
+/// The maximum number of blocks tracked at once.
 const MAX_BLOCKS: usize = 1_024;
 
-/// A block between its appending and its execution.
+/// A block that is appended but not yet dispatched for execution.
 #[derive(Debug)]
 struct Under {
     height: Height,
@@ -34,7 +35,7 @@ struct Under {
     durable: Option<Instant>,
 }
 
-/// What is under way.
+/// The timestamps of the blocks and sampled transactions in flight.
 #[derive(Debug)]
 pub struct Passage {
     stages: Arc<Stages>,
@@ -44,7 +45,7 @@ pub struct Passage {
 }
 
 impl Passage {
-    /// Nothing is under way.
+    /// Creates an empty tracker that records latencies in `stages`.
     #[must_use]
     pub fn new(stages: Arc<Stages>) -> Self {
         Self {
@@ -55,14 +56,14 @@ impl Passage {
         }
     }
 
-    /// A transaction came to this leader.
+    /// Records that a transaction reached this node while it is the leader.
     pub fn submitted(&mut self, id: TransactionId, now: Instant) {
         if is_sampled(&id) && self.pooled.len() < MAX_SAMPLED {
             self.pooled.insert(id, now);
         }
     }
 
-    /// A message that was found good came from a peer.
+    /// Records the arrival of the blocks in a validated peer message.
     pub fn heard(&mut self, message: &Message<ChainBlock>, now: Instant) {
         let Message::Append(append) = message else { return };
         for block in &append.blocks {
@@ -73,7 +74,7 @@ impl Passage {
         }
     }
 
-    /// The engine asks to write; answers with how many transactions are written.
+    /// Records that the engine requested the log write `seq`. Returns the number of transactions that it appends.
     pub fn appended(&mut self, seq: PersistSeq, operations: &[LogOperation<ChainBlock>], leads: bool) -> u64 {
         let appends = operations.iter().filter_map(|operation| match operation {
             LogOperation::Append(blocks) => Some(blocks),
@@ -95,7 +96,7 @@ impl Passage {
             }
             let height = block.id().height;
             self.passed_the_gate(height, transactions, now);
-            // What was appended there before was cut off.
+            // Blocks previously appended at this height or above were truncated.
             self.under.retain(|under| under.height < height);
             self.under.push_back(Under {
                 height,
@@ -124,7 +125,7 @@ impl Passage {
         }
     }
 
-    /// A write is durable.
+    /// Records that the write `seq` is durable.
     pub fn persisted(&mut self, seq: PersistSeq, now: Instant) {
         for under in &mut self.under {
             if under.seq == seq && under.durable.is_none() {
@@ -135,7 +136,7 @@ impl Passage {
         }
     }
 
-    /// A block is committed, and durable here: it goes to execution.
+    /// Records that the block at `height` is committed and locally durable, and is being dispatched for execution.
     pub fn committed(&mut self, height: Height, now: Instant) {
         while let Some(under) = self.under.pop_front_if(|under| under.height <= height) {
             if under.height == height

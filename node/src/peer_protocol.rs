@@ -1,8 +1,10 @@
-//! Keeps what nodes say to each other, over ALPN `quipu-peer/1`.
+//! The wire protocol between nodes, negotiated as ALPN `quipu-peer/1`.
 //!
-//! Every stream begins with a [`Preamble`] that binds it to a version, a network and two nodes; then frames follow:
-//! 4 bytes big-endian length, postcard of [`PeerFrame`], strict. Invariants: enums grow only at the end; a frame is
-//! never longer than [`MAX_PEER_FRAME_BYTES`]; blocks travel as the bytes in which they were made.
+//! Every stream starts with a [`Preamble`], which binds it to a protocol version, a network and a pair of nodes. Frames
+//! follow, each a 4-byte big-endian length and a [`PeerFrame`] in postcard encoding, which is decoded strictly.
+//!
+//! Invariants: enum variants are added only at the end. A frame never exceeds [`MAX_PEER_FRAME_BYTES`]. Blocks are sent
+//! in their original encoding.
 
 use quipu_consensus::message::Message;
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, TimeMs, TransactionId};
@@ -11,48 +13,50 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::evidence::SignedHeader;
 use serde::{Deserialize, Serialize};
 
-/// ALPN of peer connections.
+/// The ALPN identifier of peer connections.
 pub const PEER_ALPN: &[u8] = b"quipu-peer/1";
-/// ALPN of a peer's second connection, for [`quipu_consensus::output::Class::Bulk`]. After the preamble its streams
-/// carry, framed like everything else, 32 bytes of keying material that name the session to which it belongs.
+/// The ALPN identifier of a peer's second connection, which carries [`quipu_consensus::output::Class::Bulk`] traffic.
+/// After the preamble, each of its streams carries a frame with 32 bytes of keying material that identify the session
+/// it belongs to.
 pub const BULK_ALPN: &[u8] = b"quipu-bulk/1";
-/// Version of the frames.
+/// The version of the frame format.
 pub const PEER_VERSION: u16 = 1;
-/// Longest frame between nodes, bytes: an append of one largest block, or of many small ones.
+/// The maximum size of a peer frame, in bytes. It fits an append with one block of the maximum size, or with many small
+/// ones.
 pub const MAX_PEER_FRAME_BYTES: usize = 4 * 1024 * 1024;
 
-/// First on every stream between nodes.
+/// The first message on every stream between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Preamble {
-    /// [`PEER_VERSION`].
+    /// The sender's [`PEER_VERSION`].
     pub version: u16,
-    /// The network.
+    /// The id of the sender's network.
     pub network: NetworkId,
-    /// Who sends on this stream.
+    /// The node that sends on this stream.
     pub from: Slot,
-    /// To whom.
+    /// The intended recipient.
     pub to: Slot,
 }
 
-/// A block in the encoding in which it travels (`ledger::block::Block::encode`); its header alone is longer than this.
+/// A block in its wire encoding (see `Block::encode` in the ledger). A header alone exceeds the minimum length.
 pub type BlockBytes = LongBytes<200>;
-/// A signed transaction as it travels: two keys' worth of fields and a signature are longer than this.
+/// A signed transaction in its wire encoding. Its fixed fields and signature alone exceed the minimum length.
 pub type TransactionBytes = LongBytes<140>;
 
-/// Bytes that are refused when they are shorter than anything of their kind: a list of them costs no more memory than a
-/// small multiple of the bytes that claim it.
+/// A byte string that fails to deserialise if it is shorter than `MIN`. This limits the memory for a decoded list of
+/// them to a small multiple of its encoded size.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct LongBytes<const MIN: usize>(#[serde(with = "serde_bytes")] Vec<u8>);
 
 impl<const MIN: usize> LongBytes<MIN> {
-    /// The bytes.
+    /// Returns the bytes as a vector.
     #[must_use]
     pub fn into_vec(self) -> Vec<u8> {
         self.0
     }
 
-    /// The bytes.
+    /// Returns the bytes as a slice.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.0
@@ -69,64 +73,71 @@ impl<'de, const MIN: usize> Deserialize<'de> for LongBytes<MIN> {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes: Vec<u8> = serde_bytes::deserialize(deserializer)?;
         if bytes.len() < MIN {
-            return Err(serde::de::Error::invalid_length(bytes.len(), &"a whole one"));
+            return Err(serde::de::Error::invalid_length(
+                bytes.len(),
+                &"a complete block or transaction",
+            ));
         }
         Ok(Self(bytes))
     }
 }
 
-/// What nodes say to each other.
+/// A message between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerFrame {
-    /// From engine to engine.
+    /// A Raft message.
     Engine(Message<BlockBytes>),
-    /// Transactions of clients, for the leader.
+    /// Client transactions, forwarded to the leader.
     Forward(Vec<TransactionBytes>),
-    /// Which height must a read begun now see? For the leader.
+    /// Asks the leader for the height that a linearizable read starting now must observe.
     ReadIndex {
-        /// Chosen by the asking node.
+        /// A request number chosen by the sender.
         number: u64,
     },
-    /// Answer to [`PeerFrame::ReadIndex`]: none where this node cannot tell.
+    /// The response to [`PeerFrame::ReadIndex`].
     ReadHeight {
-        /// From the question.
+        /// The number from the request.
         number: u64,
-        /// Execute at least up to here before answering the read.
+        /// The height that must be executed before the read is served, or `None` if the sender could not confirm that
+        /// it is the leader.
         height: Option<Height>,
     },
-    /// The sender's clock now.
+    /// The sender's current clock reading.
     Clock {
-        /// Milliseconds.
+        /// The time, in milliseconds since the Unix epoch.
         time: TimeMs,
     },
-    /// A client waits for the expiry of a transaction: cut an empty block if none comes by itself. For the leader.
+    /// Tells the leader that a client is waiting for block time to reach a transaction's expiry. The leader proposes an
+    /// empty block if no other block does so.
     Expire {
-        /// The expiry waited for.
+        /// The block time that the client is waiting for.
         time: TimeMs,
     },
-    /// Answer to [`PeerFrame::Forward`]: there was no room for these, and nothing was done with them.
+    /// The response to [`PeerFrame::Forward`] for transactions that were dropped unprocessed for lack of capacity.
     Busy {
-        /// Which.
+        /// The ids of the dropped transactions.
         transactions: Vec<TransactionId>,
-        /// When to try again, ms.
+        /// The suggested delay before a retry, in milliseconds.
         retry_after_ms: u64,
     },
-    /// The sender holds this block durably, since its own term: its signature over the
-    /// [`quipu_ledger::certificate::CommitStatement`] that follows from the block. For the leader, who asked for it.
+    /// A commit signature for the leader that requested it. It states that the sender accepted the block in the block's
+    /// own term and has stored it durably. The signed [`quipu_ledger::certificate::CommitStatement`] is derived from
+    /// the block.
     Signed {
-        /// Which.
+        /// The signed block.
         block: BlockId,
-        /// As in [`quipu_ledger::vote::SignatureEntry`].
+        /// Whether the sender signed with its outgoing key, as in [`quipu_ledger::vote::SignatureEntry`].
         outgoing: bool,
-        /// The sender's.
+        /// The sender's signature.
         signature: Signature,
     },
-    /// The newest certificate that the sender has. Everybody tells everybody: between the victims of a liar who shows
-    /// each another history, nobody else would.
+    /// The sender's newest certificate. Every node sends this to every peer, because a Byzantine node that shows them
+    /// different histories would otherwise go undetected.
     Certified {
-        /// It.
+        /// The commit certificate.
         certificate: Box<Certificate>,
-        /// What it is of, where that is at hand: whoever has another block there learns who has signed both.
+        /// The header of the certified block, if the sender has it in memory. A recipient with a different block at
+        /// that height can use it to find out who signed both.
         header: Option<Box<SignedHeader>>,
     },
 }

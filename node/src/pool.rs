@@ -1,8 +1,7 @@
-//! Keeps the transactions that wait at a leader for a block: each once, bounded, shared fairly between their senders.
+//! The leader's mempool: a bounded queue of transactions that wait for a block, shared fairly between their senders.
 //!
-//! Invariant: bytes and count never pass the bounds; an id is in the pool at most once, and in `ids` exactly while it
-//! waits; of one sender, first come is
-//! first served.
+//! Invariants: the item and byte limits are never exceeded. A transaction is queued at most once, and its id is in
+//! `ids` exactly while it is queued. Each sender's transactions are served in FIFO order.
 
 use std::collections::HashSet;
 use std::ops::RangeInclusive;
@@ -13,26 +12,26 @@ use quipu_ledger::transaction::VerifiedTransaction;
 
 use crate::fair::{FairQueue, Room};
 
-/// The queue of a leader.
+/// The verified transactions that wait for the leader to put them in a block.
 #[derive(Debug)]
 pub struct Pool {
     queue: FairQueue<PublicKey, VerifiedTransaction>,
     ids: HashSet<TransactionId>,
 }
 
-/// What became of an addition.
+/// The result of adding a transaction to the mempool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Added {
-    /// It waits.
+    /// The transaction was queued.
     New,
-    /// It waited already.
+    /// The transaction was already queued.
     Known,
-    /// There is no room, or its sender has its share of it.
+    /// The mempool is full, or the sender's quota is used up.
     Full,
 }
 
 impl Pool {
-    /// An empty pool with room for `limit`.
+    /// Creates an empty mempool with a capacity of `limit`.
     #[must_use]
     pub fn new(limit: Room) -> Self {
         Self {
@@ -41,7 +40,7 @@ impl Pool {
         }
     }
 
-    /// Lets a transaction wait.
+    /// Queues a transaction, unless it is a duplicate or exceeds its sender's quota.
     pub fn add(&mut self, transaction: VerifiedTransaction) -> Added {
         let id = transaction.id();
         if self.ids.contains(&id) {
@@ -55,8 +54,9 @@ impl Pool {
         Added::New
     }
 
-    /// Takes those whose turn it is: at most `count` and about `bytes` (one at least). Those that do not expire within
-    /// `expiries`, and those that `skip` knows, are dropped on the way: the block would be worth nothing with them.
+    /// Removes and returns the next transactions in fair order: at most `count`, ending with the one that brings their
+    /// size to `bytes`. Transactions whose expiry is outside `expiries`, or for which `skip` returns `true`, are
+    /// dropped, because they do not belong in the block.
     pub fn take(
         &mut self,
         expiries: &RangeInclusive<TimeMs>,
@@ -79,25 +79,26 @@ impl Pool {
         taken
     }
 
-    /// Forgets everything: a node that no longer leads has no use for it, whoever waits sends again.
+    /// Removes all transactions. This is called when the node stops leading; each node then resends its clients'
+    /// pending transactions to the new leader.
     pub fn clear(&mut self) {
         self.queue.clear();
         self.ids.clear();
     }
 
-    /// How many wait.
+    /// Returns the number of queued transactions.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.queue.held().items
     }
 
-    /// Whether none waits.
+    /// Returns whether the mempool is empty.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Bytes that wait.
+    /// Returns the total size of the queued transactions, in bytes.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.queue.held().bytes

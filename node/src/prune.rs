@@ -1,7 +1,7 @@
-//! Keeps the pruning of old transactions, where the configuration asks for it.
+//! The pruner thread, which removes the transactions of old blocks if the configuration sets a retention limit.
 //!
-//! Invariant: it removes no more than the store lets go, and only what is older than both limits that are set. Leaves
-//! what must stay whatever the configuration says to `quipu_ledger::store`.
+//! A block is pruned only if it is older than every limit that is set. The store decides what must be kept regardless
+//! of the configuration.
 
 use std::thread;
 use std::time::Duration;
@@ -13,28 +13,29 @@ use crate::clock;
 use crate::config::History;
 use crate::scrub;
 
-/// How often it is looked at how much could go.
+/// How often to check for blocks to prune.
 const EVERY: Duration = Duration::from_secs(10);
-/// An hour, ms.
+/// One hour in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
 
-/// Prunes for as long as the node runs.
+/// Prunes periodically, until the node stops or pruning fails.
 pub fn run(store: &Store, keep: History) {
     scrub::be_least_urgent();
     loop {
         thread::sleep(EVERY);
         match prune(store, keep) {
             Ok(None) => {}
-            Ok(Some(from)) => tracing::info!(%from, "transactions of older blocks were pruned"),
+            Ok(Some(from)) => tracing::info!(%from, "pruned the transactions of old blocks"),
             Err(error) => {
-                tracing::error!(%error, "old blocks could not be pruned: nothing more is, until the next start");
+                tracing::error!(%error, "cannot prune old blocks; pruning is disabled until the node restarts");
                 return;
             }
         }
     }
 }
 
-/// Prunes where that gives back a tenth of what is kept; answers with the first block that still has transactions.
+/// Prunes if the number of prunable blocks exceeds a tenth of the number to keep. Returns the first height that still
+/// has its transactions, or `None` if nothing was pruned.
 fn prune(store: &Store, keep: History) -> Result<Option<Height>, StoreError> {
     let tip = store.tip().height;
     let by_blocks = tip.since(Height(keep.keep_blocks));
@@ -43,7 +44,7 @@ fn prune(store: &Store, keep: History) -> Result<Option<Height>, StoreError> {
     let time = time.min(clock::wall());
     let by_time = time.get().saturating_sub(keep.keep_hours.saturating_mul(HOUR_MS));
     let by_time = store.first_since(TimeMs(by_time))?;
-    // One that is not set does not hold the other back.
+    // A limit of zero is not set, and does not restrict the other one.
     let wanted = match (keep.keep_blocks, keep.keep_hours) {
         (0, _) => by_time,
         (_, 0) => Height(by_blocks),

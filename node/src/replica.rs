@@ -1,9 +1,15 @@
-//! Decides everything and performs nothing: engine, pool, waiting clients and the gate before the engine, as one pure
-//! state machine. `handle` takes an event, `flow` lets what can go on go on, `sign` does what can wait until that is
-//! under way; all answer with actions.
+//! The replica: a state machine that makes the node's ordering decisions and performs no I/O. It contains the Raft
+//! engine, the mempool, the pending client requests and the deferred appends.
 //!
-//! Invariants: executed <= min(committed, own durable); own durable <= appended. A block enters the engine only when
-//! this node has itself found the quadruple that the block names. Leaves clock, threads, disk and sockets to `run`.
+//! The event loop supplies the clocks, threads, disk and sockets. In each iteration it calls these methods, and carries
+//! out the actions that they produce:
+//!
+//! 1. [`Replica::handle`], once for each event.
+//! 2. [`Replica::advance`], to build blocks and dispatch the accumulated work.
+//! 3. [`Replica::sign`], after the earlier actions have been started.
+//!
+//! Invariants: `executed <= min(committed, durable)` and `durable <= appended`, for this node's heights. A block is
+//! passed to the engine only after local execution has produced the execution commitment in its header.
 
 mod agreement;
 mod answer;
@@ -52,86 +58,87 @@ use crate::network;
 use crate::peer_protocol::PeerFrame;
 use crate::pool::Pool;
 
-/// The engine under a replica.
+/// The consensus engine that a replica drives.
 pub type BoxedEngine = Box<dyn Engine<Block = ChainBlock> + Send>;
 
-/// What a replica starts from.
+/// The state that a replica starts from, loaded from the store.
 pub struct Beginning {
-    /// This node.
+    /// This node's slot.
     pub slot: Slot,
-    /// Its keys: blocks and votes are signed with them.
+    /// The keys with which this node signs blocks and votes.
     pub keys: Keys,
     /// The engine, restored from the same store.
     pub engine: BoxedEngine,
-    /// The end of the committed chain; the engine has the blocks above it.
+    /// The tip of the committed chain. The engine holds the blocks above it.
     pub base: Arc<ChainTip>,
-    /// Own quadruples from the one that the last committed block names on; at least one.
+    /// This node's execution commitments by height, starting with the one in the last committed header. Must not be
+    /// empty.
     pub executed: BTreeMap<Height, Executed>,
-    /// Time of the last executed block.
+    /// The time of the last executed block.
     pub executed_time: TimeMs,
-    /// Greatest height of a block with transactions in the stored chain.
+    /// The height of the last stored block that contains transactions.
     pub last_transactions: Height,
-    /// The newest certificate of a block of this chain.
+    /// The newest certificate for a block of this chain.
     pub certificate: Option<Certificate>,
 }
 
-/// When something happens: the engine's tick, the wall clock and the source of chance.
+/// The time and randomness that the caller supplies for one step of the replica.
 pub struct Moment<'a> {
-    /// Forward only.
+    /// The monotonic time.
     pub now: Tick,
-    /// The node's clock.
+    /// The wall-clock time.
     pub wall: TimeMs,
-    /// Chance.
+    /// The source of randomness.
     pub entropy: &'a mut dyn Entropy,
 }
 
-/// The replica.
+/// The I/O-free state machine at the core of a node. It consumes [`Event`]s and produces [`Action`]s.
 pub struct Replica {
     slot: Slot,
     network: NetworkId,
     keys: Keys,
     engine: BoxedEngine,
-    /// Inputs that the replica itself has for the engine, taken before anything else happens.
+    /// Inputs queued for the engine, including those that the replica generates itself. They are processed in order.
     own_inputs: VecDeque<Input<ChainBlock>>,
-    /// Sessions that are up.
+    /// The current session with each connected peer.
     sessions: BTreeMap<Slot, SessionId>,
     role: Role,
     leader: Option<Slot>,
-    /// The appended chain; moved by what the engine asks to append.
+    /// The appended chain. It follows the log writes that the engine requests.
     chain: Chain,
-    /// Last committed block; moved by the engine only.
+    /// The last committed block. Only the engine advances it.
     committed: BlockId,
-    /// Asked to be executed up to here. Invariant: executed <= executing <= min(committed, own durable).
+    /// The last height dispatched for execution. Invariant: `executed <= dispatched <= min(committed, durable)`.
     executing: Height,
-    /// Synced writes under way.
+    /// The number of log writes in flight.
     unsynced: usize,
     agreement: Agreement,
-    /// Time of the last executed block: what expires by then is never executed.
+    /// The time of the last executed block. A pending transaction that expires by then will never be executed.
     executed_time: TimeMs,
     clocks: Clocks,
     timing: Timing,
-    /// Whether the engine may campaign, as last told to it.
+    /// Whether the engine may campaign, as last reported to it.
     may_campaign: bool,
     clock_sent: Tick,
     held: Held,
-    /// Blocks that name another result of execution than this node has found, if any lately.
+    /// Recently rejected blocks whose execution commitment differs from the local one, if any.
     refused: Option<Refused>,
     pool: Pool,
     leading: Leading,
     certifying: Certifying,
-    /// Heights of the membership blocks in force at what is committed and at the tip, as last told.
+    /// The heights of the membership blocks in force at the commit point and at the tip, as last published.
     members_told: Option<(Height, Height)>,
     waiting: Waiting,
     /// When the link to the leader was last transmitting a backlog.
     leader_link_busy: Option<Tick>,
-    /// Forwarded transactions for which there was no room, to be told to those who sent them.
+    /// Forwarded transactions that were dropped for lack of capacity and must be reported to the peers that sent them.
     refusals: BTreeMap<(Slot, SessionId), Vec<TransactionId>>,
     reads: Reads,
     stopping: bool,
 }
 
 impl Replica {
-    /// Begins where the store ends.
+    /// Creates a replica from the state loaded at startup.
     #[must_use]
     pub fn new(beginning: Beginning) -> Self {
         let Beginning {
@@ -192,37 +199,37 @@ impl Replica {
         self
     }
 
-    /// Where the engine stands.
+    /// Returns the engine's status.
     #[must_use]
     pub fn status(&self) -> Status {
         self.engine.status()
     }
 
-    /// Whether this node leads.
+    /// Returns whether this node is the leader.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.role == Role::Leader
     }
 
-    /// Whether this node leads and there is somebody to hand over to.
+    /// Returns whether this node is the leader and has a connected peer to transfer leadership to.
     #[must_use]
     pub fn hands_over(&self) -> bool {
         self.leads() && !self.sessions.is_empty()
     }
 
-    /// Whether more transactions should come in, or enough are here.
+    /// Returns whether the replica is below its limit of pending transactions.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.waiting() < ENOUGH_TRANSACTIONS
     }
 
-    /// Transactions that wait for a block here, or for their result.
+    /// Returns the number of transactions in the mempool or the number awaiting a result, whichever is larger.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.pool.len().max(self.waiting.len())
     }
 
-    /// The last height that this node has executed, and what it found there.
+    /// Returns the execution commitment of the last block that this node executed.
     #[must_use]
     pub fn executed(&self) -> Executed {
         self.agreement
@@ -231,7 +238,7 @@ impl Replica {
             .unwrap_or_default()
     }
 
-    /// Reports that the link to `peer` is still transmitting what was sent to it, so nothing is sent again yet.
+    /// Reports that the link to `peer` is still transmitting earlier data, so that retransmission is postponed.
     pub fn link_is_busy(&mut self, now: Tick, peer: Slot) {
         self.engine.link_is_busy(now, peer);
         if self.leader == Some(peer) {
@@ -239,7 +246,7 @@ impl Replica {
         }
     }
 
-    /// Takes one event.
+    /// Processes one event, and appends the resulting actions to `out`.
     pub fn handle(&mut self, moment: &mut Moment<'_>, event: Event, out: &mut Vec<Action>) {
         self.clocks.observe(moment.now, moment.wall, self.executed_time);
         match event {
@@ -270,7 +277,8 @@ impl Replica {
             Event::Transfer { to } => self.feed(moment, Input::Transfer { to }, out),
             Event::Read { ticket } => self.read(moment, ticket, out),
             Event::ReadIndex { from, session, number } => self.read_for_peer(moment, from, session, number, out),
-            // Late, over an ended session, these answer a question of an earlier process, or tell of an earlier time.
+            // Ignore these if their session has ended: they may answer a request of an earlier process, or report a
+            // stale time.
             Event::ReadHeight { from, session, .. } | Event::Clock { from, session, .. }
                 if self.sessions.get(&from) != Some(&session) => {}
             Event::ReadHeight { number, height, .. } => self.read_height(moment, number, height, out),
@@ -308,7 +316,7 @@ impl Replica {
     }
 
     fn peer_up(&mut self, moment: &mut Moment<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
-        // Heard of late, an older session must not take the place of the one that lives.
+        // A delayed event for an older session must not replace the current session.
         if self.sessions.get(&peer).is_some_and(|live| *live >= session) {
             return;
         }
@@ -326,8 +334,8 @@ impl Replica {
         self.feed(moment, Input::PeerDown { peer, session }, out);
     }
 
-    /// Lets what can go on go on: call it after each batch of events. Cuts a block where one is due (see `lead`), hands
-    /// committed blocks to the executor, sends what was gathered.
+    /// Builds the blocks that are due, dispatches committed blocks for execution and flushes forwarded transactions.
+    /// Call it after each batch of events.
     pub fn flow(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         self.clocks.observe(moment.now, moment.wall, self.executed_time);
         self.count_own_signature(moment, out);
@@ -339,7 +347,7 @@ impl Replica {
         self.tell_refusals(out);
     }
 
-    /// The leader, where it is known and can be reached.
+    /// Returns the leader and the session with it, if the leader is known and connected.
     fn leader_session(&self) -> Option<(Slot, SessionId)> {
         let leader = self.leader?;
         Some((leader, *self.sessions.get(&leader)?))
@@ -373,7 +381,7 @@ impl Replica {
         }
     }
 
-    /// One input for the engine, and then whatever the answers make necessary at once.
+    /// Queues an input for the engine, and processes it along with any inputs that its outputs trigger.
     fn feed(&mut self, moment: &mut Moment<'_>, input: Input<ChainBlock>, out: &mut Vec<Action>) {
         self.own_inputs.push_back(input);
         self.drain(moment, out);
@@ -417,7 +425,10 @@ impl Replica {
                 });
             }
             Output::Commit { upto } => {
-                assert!(upto.height >= self.committed.height, "the engine took a commit back");
+                assert!(
+                    upto.height >= self.committed.height,
+                    "the engine's commit height decreased"
+                );
                 self.committed = upto;
                 self.chain.settled(upto.height);
             }
@@ -438,7 +449,7 @@ impl Replica {
             Output::ReadLost { ticket } => self.read_ready(ticket, None, out),
             Output::Role(change) => self.role_changed(moment, change, out),
             Output::Sign { block, after, .. } => self.sign_later(block, after),
-            // Noted with the write that truncates, before what that write appends.
+            // Truncation is tracked through the log write, which orders it before that write's appends.
             Output::Truncated { .. } => {}
             Output::Evidence(evidence) => out.push(Action::Evidence(evidence)),
             Output::Halt(halt) => out.push(Action::Halt(halt.to_string())),
@@ -468,13 +479,13 @@ impl Replica {
         self.waiting.send_again();
     }
 
-    /// Asks the engine to hand leadership over. Said again and again, it tries one target after the other.
+    /// Asks the engine to transfer leadership. Repeated calls try one target after another.
     fn hand_over(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         self.feed(moment, Input::Transfer { to: None }, out);
     }
 }
 
-/// A small frame on the control stream that waits for no write.
+/// Returns an action that sends a small frame on the control stream without waiting for a log write.
 fn frame(to: Slot, session: SessionId, frame: &PeerFrame) -> Action {
     Action::Send {
         to,

@@ -1,21 +1,21 @@
-//! Keeps the way back to a client that waits for the fate of a transaction: usable from any thread, once.
+//! A one-shot handle for responding to a client from any thread.
 //!
-//! Invariant: every client is answered. A reply that is dropped, with the thread or the queue that held it, says that
-//! the node stops.
+//! Invariant: every client gets a response. If the handle is dropped unused, for example with the thread or queue that
+//! held it, it responds with `Unavailable::Stopping`.
 
 use std::fmt;
 use std::time::{Duration, Instant};
 
 use crate::client_protocol::{Answer, Unavailable};
 
-/// The way back.
+/// A handle that sends exactly one response to a waiting client.
 pub struct Reply {
     tell: Option<Box<dyn FnOnce(Answer) + Send>>,
     since: Instant,
 }
 
 impl Reply {
-    /// From now on somebody waits; `tell` is called once, and must not block.
+    /// Creates a handle and starts timing the request. `tell` is called once with the response, and must not block.
     #[must_use]
     pub fn new(tell: impl FnOnce(Answer) + Send + 'static) -> Self {
         Self {
@@ -30,7 +30,7 @@ impl Reply {
         self.since.elapsed()
     }
 
-    /// Answers.
+    /// Sends the response.
     pub fn give(mut self, answer: Answer) {
         self.tell_once(answer);
     }

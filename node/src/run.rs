@@ -1,8 +1,8 @@
-//! Performs everything and decides nothing: the loop that owns the replica, feeds it what happened and does what it
-//! asks.
+//! The event loop. It owns the replica, feeds it events and carries out its actions. All decisions are left to the
+//! replica.
 //!
-//! Invariant: what waits behind the `gate` for a write leaves as soon as that write is reported durable, before the
-//! replica hears of it. Leaves every decision to `replica`.
+//! Invariant: a message held by the durability barrier is sent as soon as its write is reported durable, before the
+//! replica sees that event.
 
 mod inbox;
 mod show;
@@ -46,33 +46,33 @@ use crate::status::SharedStatus;
 use crate::witness::Suspicion;
 use crate::youngest::Youngest;
 
-/// Where the loop sends what is to be done.
+/// The channels and shared state through which the event loop carries out actions.
 pub struct Hands {
-    /// To the log writer.
+    /// The queue of the log writer thread.
     pub log: mpsc::Sender<Task>,
-    /// To the executor.
+    /// The queue of the executor thread.
     pub executor: mpsc::Sender<Execution>,
-    /// To the reader of old blocks.
+    /// The queue of the fetcher thread, which reads old blocks.
     pub fetcher: mpsc::Sender<Fetch>,
-    /// To the inspector: where the chain here stands.
+    /// The queue of tip updates for the message validator.
     pub inspector: Youngest<ChainNews>,
-    /// To the peers.
+    /// The connections to the peers.
     pub peers: Peers,
-    /// To those who must know who takes part.
+    /// Publishes membership changes to the other threads.
     pub roll: Roll,
-    /// Index of executed transactions.
+    /// The store, for looking up executed transactions and building evidence.
     pub store: Store,
-    /// What was found damaged, and repaired.
+    /// Holds the counters of corrupt and repaired blocks.
     pub damages: Damages,
-    /// To whoever keeps evidence.
+    /// The queue of the evidence thread.
     pub suspicions: Sender<Suspicion>,
-    /// What others see.
+    /// The status that other threads read.
     pub status: Arc<SharedStatus>,
-    /// Where times are counted.
+    /// The latency histograms of the pipeline stages.
     pub stages: Arc<Stages>,
 }
 
-/// A message on its way out.
+/// An encoded message for a peer.
 struct Leaving {
     to: Slot,
     session: SessionId,
@@ -80,52 +80,52 @@ struct Leaving {
     frame: Bytes,
 }
 
-/// The loop.
+/// The event loop, which drives the replica on its own thread.
 pub struct Runner {
     replica: Replica,
     hands: Hands,
     ticks: Ticks,
     gate: Gate<Leaving>,
     passage: Passage,
-    /// When the turn of the loop began.
+    /// When the current iteration began.
     turn: Instant,
-    /// When transactions were last let in.
+    /// When a batch of transactions was last accepted.
     took: Instant,
     /// When the links were last checked for a backlog.
     sampled: Instant,
     next_ticket: u64,
-    /// Who waits for a transaction or for the begin of a change, the oldest first.
+    /// The clients that wait for a transaction's result or for a membership change to start, oldest first.
     submitters: BTreeMap<Ticket, Reply>,
     readers: HashMap<Ticket, oneshot::Sender<bool>>,
     stop: Option<Stopping>,
-    /// Whether it must begin again, with another key.
+    /// Whether the node must restart to use another key.
     begins_again: bool,
-    /// Role, term and leader as last told to the log.
+    /// The role, term and leader that were last logged.
     told: Option<(Role, Term, Option<Slot>)>,
-    /// Whether the clock was wrong, as last told to the log.
+    /// Whether the clock was wrong when it was last logged.
     clock_wrong: bool,
 }
 
-/// A stop under way.
+/// A shutdown in progress.
 struct Stopping {
     until: u64,
     reason: Result<Ended, String>,
 }
 
-/// How a node ended that did not break.
+/// The reason why a node exited without an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// It was told to.
+    /// The node was asked to stop.
     Stopped,
-    /// It is to be started again at once: the network knows it by its next key.
+    /// The node must be restarted at once, because the membership lists its next key.
     BeginsAgain,
 }
 
-/// How long a stopping leader waits for another to take over, ms.
+/// How long a stopping leader waits for the leadership transfer, in milliseconds.
 const HANDOVER_MS: u64 = 1_500;
 
 impl Runner {
-    /// A loop around `replica`.
+    /// Creates an event loop for `replica`.
     #[must_use]
     pub fn new(replica: Replica, ticks: Ticks, hands: Hands) -> Self {
         Self {
@@ -150,12 +150,12 @@ impl Runner {
     /// Runs until the node stops.
     ///
     /// # Errors
-    /// What broke, where it did not stop by request.
+    /// Returns the reason if the node halted because of a failure.
     pub fn run(mut self, inbox: &Inbox) -> Result<Ended, String> {
         let mut ticked = self.ticks.now();
         loop {
             let mail = inbox.wait(self.ticks.until(ticked, TICK_MS), self.takes_transactions());
-            let Mail { events, admitted } = mail.ok_or("every other part of the node is gone")?;
+            let Mail { events, admitted } = mail.ok_or("all threads that send events to the event loop have exited")?;
             self.turn = Instant::now();
             let mut actions = Vec::new();
             let mut taken = u64::try_from(events.len()).unwrap_or(u64::MAX);
@@ -203,7 +203,8 @@ impl Runner {
         }
     }
 
-    /// While the replica has room; now and then where it gets no further, so that whoever waits hears how it stands.
+    /// Returns `true` while the replica is below its limit of pending transactions. At the limit, one batch is still
+    /// taken every `ADMIT_AGAIN_MS`, so that queued clients get a response.
     fn takes_transactions(&self) -> bool {
         self.replica.has_room() || self.took.elapsed() >= Duration::from_millis(ADMIT_AGAIN_MS)
     }
@@ -248,13 +249,13 @@ impl Runner {
                 self.tell(Event::Change { ticket, request }, actions);
             }
             RunEvent::Suspicion(suspicion) => self.suspect(suspicion),
-            // Behind what the replica has said before: the first reason is the cause.
+            // Queue the halt after the pending actions, so that the first failure is the one reported.
             RunEvent::Broken(reason) => actions.push(Action::Halt(reason)),
             RunEvent::Stop(end) => self.leave(end, actions),
         }
     }
 
-    /// Stops, after a leader has handed over.
+    /// Starts a graceful shutdown. A leader transfers leadership first.
     fn leave(&mut self, end: Ended, actions: &mut Vec<Action>) {
         let until = self.ticks.now().0.saturating_add(HANDOVER_MS);
         let reason = Ok(end);
@@ -262,7 +263,7 @@ impl Runner {
         self.tell(Event::Stop, actions);
     }
 
-    /// Takes a batch of verified transactions; answers with how many.
+    /// Submits a batch of admitted transactions to the replica, and returns their number.
     fn submit(&mut self, admitted: Admitted, actions: &mut Vec<Action>) -> u64 {
         let Admitted { transactions, since } = admitted;
         let count = u64::try_from(transactions.len()).unwrap_or(u64::MAX);
@@ -360,14 +361,14 @@ impl Runner {
     }
 
     fn members_changed(&mut self, committed: Standing, next: Option<Arc<Membership>>) {
-        tracing::info!(height = %committed.height, pending = next.is_some(), "membership");
+        tracing::info!(height = %committed.height, pending = next.is_some(), "membership updated");
         match self.hands.roll.change(committed, next) {
             Place::Kept => {}
             Place::OtherKey => {
-                tracing::info!("the network knows this node by its next key: it begins again with that");
+                tracing::info!("the membership lists this node's next key; restarting to use it");
                 self.begins_again = true;
             }
-            Place::Gone => tracing::warn!("this node is no member any more: it can be stopped for good"),
+            Place::Gone => tracing::warn!("this node was removed from the membership and can be shut down permanently"),
         }
     }
 
@@ -388,7 +389,7 @@ impl Runner {
         self.hand(|hands| hands.log.send(Task::Write(write)).is_ok());
     }
 
-    /// What the index has of a transaction.
+    /// Builds the response for a transaction from the transaction index.
     fn find(&self, id: TransactionId) -> Answer {
         match admit::find(&self.hands.store, id) {
             Ok(Some(receipt)) => Answer::Executed(receipt),
@@ -406,7 +407,8 @@ impl Runner {
         }
     }
 
-    /// Whoever has waited for too long hears that nothing is known yet. Tickets are given in order of time.
+    /// Responds with *pending* to the submissions that have waited for `SUBMIT_WAIT`. Tickets increase over time, so
+    /// the oldest come first.
     fn answer_patience(&mut self) {
         while let Some(oldest) = self.submitters.first_entry()
             && oldest.get().age() >= SUBMIT_WAIT
@@ -419,27 +421,28 @@ impl Runner {
         self.answer(ticket, Answer::Rejected(rejection));
     }
 
-    /// Gives work to another thread; one that is gone has said why.
+    /// Sends work to another thread, and halts the node if that thread has exited. The thread reports the cause itself.
     fn hand(&mut self, give: impl FnOnce(&Hands) -> bool) {
         if !give(&self.hands) {
-            self.halt("a part of the node is gone".to_owned());
+            self.halt("a worker thread exited unexpectedly; see the log".to_owned());
         }
     }
 
-    /// The first reason is the cause: what breaks after it breaks because of it.
+    /// Halts the node. Only the first reason is kept, because later failures are its consequences.
     fn halt(&mut self, reason: String) {
         if matches!(self.stop, Some(Stopping { reason: Err(_), .. })) {
-            tracing::debug!(reason, "this broke too");
+            tracing::debug!(reason, "further failure while halting");
             return;
         }
-        tracing::error!(reason, "the node halts");
+        tracing::error!(reason, "fatal error; halting the node");
         self.stop = Some(Stopping {
             until: 0,
             reason: Err(reason),
         });
     }
 
-    /// Whether it is time to end: at once when broken, otherwise when another leads or nobody took over in time.
+    /// Returns the exit result if the loop should exit now. A failure exits at once. A graceful shutdown waits until
+    /// leadership is transferred or the transfer times out.
     fn ended(&mut self, now: u64) -> Option<Result<Ended, String>> {
         let leads = self.replica.hands_over();
         let due = self
@@ -458,6 +461,6 @@ fn send(peers: &Peers, leaving: Leaving) {
         frame,
     } = leaving;
     if !peers.send(to, session, class, frame) {
-        tracing::trace!(%to, "a message was dropped: the session is gone or its queue is full");
+        tracing::trace!(%to, "dropped a message: the session has ended or its send queue is full");
     }
 }

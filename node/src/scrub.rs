@@ -1,9 +1,9 @@
-//! Keeps the scrubber: one slow thread that reads every stored block again, so that damage is found, and repaired from
-//! a peer, before a reader needs the block and while the peers still have it.
+//! The scrubber: a low-priority thread that rereads every stored block. It finds corruption and has the engine repair
+//! it from a peer, before a reader needs the block and while the peers still have it.
 //!
-//! Invariants: it reads what lies on the disk, past every cache; it goes down from the last executed block, from hash
-//! to hash, so that it also finds a sound block that does not belong there; it reads no more than it is allowed to. How
-//! far it is, it knows in memory only: a start begins a new pass. Leaves getting a block from a peer to the engine.
+//! It reads from disk, bypassing all caches, at a limited rate. It follows parent hashes down from the last executed
+//! block, so it also finds a well-formed block that does not belong to the chain. Its position is kept only in memory,
+//! so a restart begins a new pass.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -17,36 +17,38 @@ use quipu_ledger::store::{BlockDamage, OnDisk, Store, StoreError, Tables};
 use crate::damage::Damages;
 use crate::{clock, usage};
 
-/// How often it looks whether a block was written back.
+/// How often to check whether a block has been repaired.
 const STEP: Duration = Duration::from_millis(2);
-/// How long it rests after a whole pass, so that a short chain is not read all day.
+/// The pause after a pass, so that a short chain is not reread continuously.
 const REST: Duration = Duration::from_secs(60);
-/// How long it waits for a damaged block before it goes on below it, or, without its header, begins anew at the top.
+/// How long to wait for a repair. After that the scrubber continues below the block, or abandons the pass if the
+/// block's header is unreadable.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// So long it may read ahead of its pace, or make up for what it could not read in time.
+/// How far the scrubber may catch up after falling behind its rate limit.
 const SLACK: Duration = Duration::from_millis(100);
-/// It rests so many times as long as others kept it waiting for a processor: they waited for it as well.
+/// The scrubber sleeps this many times as long as it waited for a CPU, because such waiting means that it delayed other
+/// threads too.
 const GIVE_WAY: u32 = 4;
-/// But no longer than this at a time, so that it gets on however busy the machine is.
+/// The limit on each such sleep, so that the scrubber makes progress however busy the machine is.
 const LONGEST_WAY: Duration = Duration::from_millis(250);
-/// Shorter rests are put off until they are worth a sleep.
+/// Sleeps shorter than this are postponed until they add up.
 const SHORTEST_REST: Duration = Duration::from_millis(5);
 
-/// The highest niceness.
+/// The nice value of the lowest scheduling priority.
 const LEAST_URGENT: i32 = 19;
 
-/// How fast it may go.
+/// The scrubber's rate limit.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
-    /// Bytes of blocks a second.
+    /// The maximum number of block bytes to read per second.
     pub bytes_per_second: u64,
-    /// Rest between two passes.
+    /// The pause between two passes.
     pub rest: Duration,
 }
 
 impl Pace {
-    /// The usual rest.
+    /// Returns the given rate with the default pause between passes.
     #[must_use]
     pub const fn of(bytes_per_second: u64) -> Self {
         Self {
@@ -56,7 +58,7 @@ impl Pace {
     }
 }
 
-/// Scrubs until the replica is gone. `scratch` is a directory of its own.
+/// Runs the scrubber until the event loop is gone. `scratch` is a directory for its exclusive use.
 pub fn run(store: &Store, pace: Pace, damages: &Damages, scratch: &Path) {
     be_least_urgent();
     loop {
@@ -67,17 +69,18 @@ pub fn run(store: &Store, pace: Pace, damages: &Damages, scratch: &Path) {
             mended: false,
         };
         let ended = pass.run(pace);
-        // Or the next pass would find in the tables what was written back since, and still lies in memory.
+        // Flush the repaired blocks. Otherwise they stay in the memtable, and the next pass finds the corrupt copies on
+        // disk again.
         if pass.mended
             && let Err(error) = store.flush()
         {
-            tracing::error!(%error, "the scrubber could not have the repaired blocks written");
+            tracing::error!(%error, "the scrubber cannot flush the repaired blocks to disk");
         }
         drop(pass);
         match ended {
             Passed::Whole => {
                 damages.tally().passed.store(clock::wall().get(), Ordering::Relaxed);
-                tracing::debug!("every stored block was read");
+                tracing::debug!("the scrubber completed a pass over all stored blocks");
             }
             Passed::Stuck => {}
             Passed::Ended => return,
@@ -86,39 +89,40 @@ pub fn run(store: &Store, pace: Pace, damages: &Damages, scratch: &Path) {
     }
 }
 
-/// Makes the calling thread, and it alone, take of a busy machine only what the others leave.
+/// Gives the calling thread, and no other, the lowest scheduling priority.
 pub fn be_least_urgent() {
     if let Err(error) = rustix::process::nice(LEAST_URGENT) {
-        tracing::debug!(%error, "this thread is as urgent as everything else");
+        tracing::debug!(%error, "cannot lower this thread's scheduling priority");
     }
 }
 
-/// The tables as they lie on the disk. Without them it reads as everybody does, which is better than nothing.
+/// Opens the tables for uncached reads. If that fails, the scrubber falls back to ordinary cached reads.
 fn open(store: &Store, scratch: &Path) -> Option<Tables> {
     let opened = std::fs::create_dir_all(scratch).map_err(|error| error.to_string());
     let tables = opened.and_then(|()| store.tables(scratch).map_err(|error| error.to_string()));
     tables
-        .inspect_err(|error| tracing::warn!(error, "the scrubber cannot look past the caches"))
+        .inspect_err(|error| tracing::warn!(error, "the scrubber cannot bypass the caches; using cached reads"))
         .ok()
 }
 
 /// How a pass ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Passed {
-    /// At block 0.
+    /// The pass reached block 0.
     Whole,
-    /// At a header that could not be had again in time, or at a block that the system did not let it read.
+    /// The pass stopped at a header that was not repaired in time, or at a block that the operating system did not let
+    /// it read.
     Stuck,
-    /// Nobody listens any more.
+    /// The event loop is gone.
     Ended,
 }
 
-/// One way down the chain.
+/// One pass down the chain.
 struct Pass<'a> {
     store: &'a Store,
     damages: &'a Damages,
     tables: Option<Tables>,
-    /// Whether a block was written back.
+    /// Whether a block was repaired during this pass.
     mended: bool,
 }
 
@@ -149,7 +153,7 @@ impl Pass<'_> {
         }
     }
 
-    /// How many bytes the block has that belongs there.
+    /// Checks that the block at `height` is readable and has `hash`, and returns its size in bytes.
     fn look(&self, height: Height, hash: Hash) -> Result<u64, StoreError> {
         match self.tables.as_ref().map(|tables| tables.look(height, hash)) {
             Some(Ok(OnDisk::Sound(bytes))) => return Ok(bytes),
@@ -158,7 +162,7 @@ impl Pass<'_> {
         }
         match self.store.block(height) {
             Ok(Some(block)) if block.hash() == hash => Ok(u64::try_from(block.size()).unwrap_or(u64::MAX)),
-            // Its header was read, and there is no more of it here.
+            // The header was read, and this node does not store the body.
             Err(StoreError::NotHere { .. }) => Ok(0),
             Ok(_) => Err(StoreError::DamagedBlock {
                 height,
@@ -168,15 +172,15 @@ impl Pass<'_> {
         }
     }
 
-    /// Has a damaged block written back, and waits for that: one after the other, however many there are. `false` once
-    /// nobody listens.
+    /// Requests the repair of a corrupt block and waits for it, so that blocks are repaired one at a time. Returns
+    /// `false` if the event loop is gone.
     fn mend(&mut self, height: Height, hash: Hash, error: &StoreError) -> bool {
         let repaired = || self.damages.tally().repaired.load(Ordering::Relaxed);
         let (before, begin) = (repaired(), Instant::now());
         let asked = if error.is_environmental() {
             self.damages.ask_after_io_error(height, hash, error)
         } else {
-            tracing::error!(%height, %hash, "the scrubber found a damaged block; it is asked for");
+            tracing::error!(%height, %hash, "the scrubber found a corrupt block; fetching it from a peer");
             self.damages.ask(height, hash)
         };
         if !asked {
@@ -190,7 +194,7 @@ impl Pass<'_> {
     }
 }
 
-/// The last executed block.
+/// Returns the height and hash of the last executed block.
 fn top(store: &Store) -> Option<(Height, Hash)> {
     let height = store.view().ok()?.height();
     let above = store.header(height.next()).ok().flatten().map(|above| above.previous);
@@ -198,18 +202,18 @@ fn top(store: &Store) -> Option<(Height, Hash)> {
     Some((height, hash))
 }
 
-/// What the header of `hash` names below itself, where that is the stored one.
+/// Returns the parent hash from the stored header at `height`, if that header has `hash`.
 fn below(store: &Store, height: Height, hash: Hash) -> Option<Hash> {
     let header = store.header(height).ok()??;
     (header.hash() == hash).then_some(header.previous)
 }
 
-/// What may be read, by the time that passes and by what others leave of the machine.
+/// Limits the scrubber's read rate, and slows it further when the CPUs are busy.
 struct Budget {
     bytes_per_second: u64,
-    /// What was read is worth the time up to here.
+    /// The time at which the bytes read so far are within the rate limit.
     paid: Instant,
-    /// How long others had kept this thread waiting when it last rested.
+    /// This thread's total run-queue wait when it last slept.
     waited: Duration,
 }
 
@@ -222,7 +226,7 @@ impl Budget {
         }
     }
 
-    /// Notes that so many bytes were read, and rests for them.
+    /// Accounts for `bytes` read, and sleeps if necessary.
     fn spend(&mut self, bytes: u64) {
         let rest = self.rest(bytes, Instant::now(), usage::kept_waiting());
         if rest >= SHORTEST_REST {
@@ -231,7 +235,7 @@ impl Budget {
         }
     }
 
-    /// How long to rest after so many bytes, where others have kept this thread `waiting` for so long in all.
+    /// Returns how long to sleep after reading `bytes`. `waiting` is this thread's total run-queue wait so far.
     fn rest(&mut self, bytes: u64, now: Instant, waiting: Duration) -> Duration {
         let worth = bytes.saturating_mul(1_000_000).checked_div(self.bytes_per_second);
         let worth = Duration::from_micros(worth.unwrap_or_default());

@@ -1,9 +1,12 @@
-//! Keeps the watch over free space: below the floor a node takes no blocks and hands over, before a write can fail.
+//! The free-space monitor. When free space falls below the configured minimum (the floor), the node stops accepting
+//! blocks and transfers leadership, before a write can fail. The engine implements that response (D-8 in
+//! `docs/consensus.md`).
 //!
-//! Invariant: the replica is told at each crossing, never in between; a node that was below the floor goes on only with
-//! an eighth more than the floor, so that it does not flap. Leaves what follows from it to the engine (D-8).
-//! Where a write fails all the same and the store holds its writers for it, the node ends as at any failed write.
-//! Also says what room a copy of the store needs.
+//! The replica is notified only when the threshold is crossed. To avoid flapping, a node resumes only once free space
+//! exceeds the floor by an eighth. If a background write fails anyway and the store stalls its writers, the node halts
+//! as it does after any failed write.
+//!
+//! This module also estimates the space that a copy of the store needs.
 
 use std::fs;
 use std::io;
@@ -19,14 +22,15 @@ use crate::replica::Event;
 use crate::run::RunEvent;
 use crate::status::SharedStatus;
 
-/// How often the file system is asked: it costs a few microseconds, and no disk writes a floor full in that time.
+/// How often free space is checked. A check takes a few microseconds, and no disk can fill the reserve within this
+/// interval.
 const EVERY: Duration = Duration::from_millis(100);
 
-/// How long the store may hold its writers for a write that failed. A merge that failed and is tried again, beside
-/// writers who are held because the disk is slow, is over sooner.
+/// How long the store may stall writes after a background error. A stall that is caused by a slow disk and merely
+/// coincides with a retried compaction ends sooner.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Watches until the replica is gone, or the store takes no more.
+/// Runs the monitor until the event loop is gone or the store fails.
 pub fn run(store: &Store, floor: u64, events: &Sender<RunEvent>, status: &SharedStatus) {
     let mut watch = Watch { floor, enough: true };
     let mut held = Held::default();
@@ -40,17 +44,19 @@ pub fn run(store: &Store, floor: u64, events: &Sender<RunEvent>, status: &Shared
                 watch.look(free).map(|enough| (enough, free))
             }
             Err(error) => {
-                let gone = events.send(RunEvent::Broken(format!("the store's disk does not answer: {error}")));
+                let gone = events.send(RunEvent::Broken(format!(
+                    "cannot read the free space of the store's disk: {error}"
+                )));
                 return drop(gone);
             }
         };
         if let Some((enough, free)) = crossed {
             status.set(|node| node.disk.full = !enough);
             if enough {
-                tracing::info!(free, floor, "the disk has room again: the node takes blocks");
+                tracing::info!(free, floor, "free disk space has recovered; accepting blocks again");
             } else {
                 tracing::error!(free, floor, dir = %store.dir().display(),
-                    "the disk is nearly full: the node takes no blocks and does not lead until there is room");
+                    "the disk is nearly full; this node will not accept blocks or lead until space is freed");
             }
             if events.send(RunEvent::Replica(Event::Space { enough })).is_err() {
                 return;
@@ -60,26 +66,27 @@ pub fn run(store: &Store, floor: u64, events: &Sender<RunEvent>, status: &Shared
     }
 }
 
-/// Whether the store holds its writers for a write of its own that failed.
+/// Detects that the store has stalled writes because of a background error.
 #[derive(Default)]
 struct Held {
-    /// Writes that had failed when writers were last let through: what has passed is no reason any more.
+    /// The number of background errors when writes were last unblocked. Those errors do not explain a later stall.
     failed: u64,
     since: Option<Instant>,
 }
 
 impl Held {
-    /// Why the node cannot go on, where that has lasted for too long.
+    /// Returns the reason to halt, if such a stall has lasted too long or the store cannot be queried.
     fn look(&mut self, store: &Store) -> Option<String> {
         match store.stopped_and_failed() {
             Ok((stopped, failed)) => self.lasts(stopped, failed, Instant::now()).then(|| {
                 let log = store.dir().join("LOG");
                 format!(
-                    "the store takes no writes since one in the background failed; is the disk full? {} says more",
+                    "the store has stopped accepting writes after a background write failed; check whether \
+                         the disk is full, and see {}",
                     log.display()
                 )
             }),
-            Err(error) => Some(format!("the store does not answer: {error}")),
+            Err(error) => Some(format!("cannot read the store's write status: {error}")),
         }
     }
 
@@ -95,41 +102,42 @@ impl Held {
     }
 }
 
-/// Room on a file system, bytes.
+/// The free and the required space on a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    /// What there is.
+    /// The available space, in bytes.
     pub free: u64,
-    /// What is asked for.
+    /// The required space, in bytes.
     pub needed: u64,
 }
 
-/// The room that a copy of the store in `dir` needs: on the store's own file system only for the `in_memory` bytes that
-/// are written for it, for the files are shared; elsewhere for the files as well.
+/// Estimates the space that a copy of the store in `dir` needs. On the store's own file system the files are
+/// hard-linked, so only the `in_memory` bytes that must be flushed count. On another file system, the store's files
+/// count too.
 ///
 /// # Errors
-/// Where the file system does not answer.
+/// Fails if the file system cannot be queried.
 pub fn for_copy(store: &Store, dir: &Path, in_memory: u64) -> io::Result<Room> {
     let answer = rustix::fs::statvfs(dir)?;
     let free = answer.f_bavail.saturating_mul(answer.f_frsize);
     let mut needed = in_memory;
     if fs::metadata(dir)?.dev() != fs::metadata(store.dir())?.dev() {
         for entry in fs::read_dir(store.dir())? {
-            // A table may go while the list is read: then it is not copied either.
+            // A table may be deleted while the directory is being listed. It is then not copied either.
             needed = needed.saturating_add(entry?.metadata().map_or(0, |file| file.len()));
         }
     }
     Ok(Room { free, needed })
 }
 
-/// What was seen last.
+/// The free-space threshold, with hysteresis.
 struct Watch {
     floor: u64,
     enough: bool,
 }
 
 impl Watch {
-    /// Whether there is enough now, where that is news.
+    /// Returns whether there is enough free space, or `None` if that has not changed.
     fn look(&mut self, free: u64) -> Option<bool> {
         let wanted = if self.enough {
             self.floor

@@ -1,7 +1,9 @@
-//! Keeps how long transactions wait for each stage of their way through this node, and how long each stage takes.
+//! Latency histograms for each stage of the transaction pipeline: the time spent queueing for the stage, and the time
+//! spent in it.
 //!
-//! Invariants: recording is a few atomic additions, never a lock; a time counts once for each transaction that spent
-//! it, so what is read is what a transaction meets; counts only ever grow, so two readings can be subtracted.
+//! Recording takes a few atomic additions and no lock. A duration is counted once for each transaction that experienced
+//! it, so the histograms describe transactions and not batches. Counters never decrease, so two samples can be
+//! subtracted.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,14 +12,14 @@ use std::time::{Duration, Instant};
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Buckets of a histogram: the last one holds everything from two minutes on.
+/// The number of buckets in a histogram. The last one holds all durations from about two minutes up.
 pub const BUCKETS: usize = 200;
-/// Most stages that an answer names.
+/// The maximum number of stages in a response.
 pub const MAX_STAGES: usize = 32;
-/// Each power of two of microseconds is divided into so many buckets, as a power of two: none is wider than an eighth.
+/// Each power of two of microseconds is split into `2^SUB_BITS` buckets, which limits the relative error to an eighth.
 const SUB_BITS: u32 = 3;
 
-/// A histogram of times.
+/// A lock-free histogram of durations.
 #[derive(Debug)]
 pub struct Times {
     count: AtomicU64,
@@ -36,7 +38,7 @@ impl Default for Times {
 }
 
 impl Times {
-    /// So many spent this time.
+    /// Records `count` observations of the duration `time`.
     pub fn record(&self, time: Duration, count: u64) {
         if count == 0 {
             return;
@@ -66,19 +68,19 @@ impl Times {
     }
 }
 
-/// One stage.
+/// The latency histograms of one pipeline stage.
 #[derive(Debug, Default)]
 pub struct StageTimes {
-    /// Waited before it.
+    /// The time spent waiting for the stage.
     pub queue: Times,
-    /// Spent in it.
+    /// The time spent in the stage.
     pub service: Times,
     batches: AtomicU64,
     busy: AtomicU64,
 }
 
 impl StageTimes {
-    /// The stage has worked since `begun`, on so many transactions at once.
+    /// Records that the stage processed a batch of `count` transactions, from `begun` until now.
     pub fn served(&self, begun: Instant, count: u64) {
         let took = begun.elapsed();
         self.service.record(took, count);
@@ -87,36 +89,39 @@ impl StageTimes {
     }
 }
 
-/// The stages, in the order in which a transaction meets them.
+/// The latency histograms of all stages, in the order in which a transaction passes them.
 #[derive(Debug, Default)]
 pub struct Stages {
-    /// Queue: before the door. Service: the checks of a batch, its signatures among them.
+    /// Queue: waiting in the ingress queue. Service: checking one batch, including its signatures.
     pub admission: StageTimes,
-    /// Queue: from admission to the loop. Service: one turn of the loop, for each event in it.
+    /// Queue: from admission to the event loop. Service: one iteration of the event loop, counted for each input in it.
     pub replica: StageTimes,
-    /// Queue: in a leader's pool, until it is in a block. One in [`crate::passage::SAMPLE`] is looked at.
+    /// Queue: waiting in the leader's mempool until included in a block. Only a sample of the transactions is measured.
     pub pool: StageTimes,
-    /// At a follower. Queue: a frame with blocks waits for the inspector. Service: rules and signatures of its blocks.
+    /// On a follower. Queue: an append waits for the message validator. Service: checking the rules and signatures of
+    /// its blocks.
     pub inspection: StageTimes,
-    /// At a follower. Queue: from the inspector until the engine takes the block: the gate of execution.
+    /// On a follower. Queue: from validation until the engine accepts the block, including any wait for local execution
+    /// to catch up.
     pub gate: StageTimes,
-    /// Queue: a block waits for the log writer. Service: one synced batch.
+    /// Queue: a block waits for the log writer. Service: writing and fsyncing one batch.
     pub log: StageTimes,
-    /// Queue: from the appending of a block until this node knows it to be durable here. Service: from then until it is
-    /// committed and goes to execution.
+    /// Queue: from appending a block until it is known to be locally durable. Service: from then until it is committed
+    /// and dispatched for execution.
     pub order: StageTimes,
-    /// Queue: a committed block waits for the executor. Service: its execution.
+    /// Queue: a committed block waits for the executor. Service: executing it.
     pub execution: StageTimes,
-    /// Queue: from the end of the execution until the loop answers.
+    /// Queue: from the end of execution until the event loop responds.
     pub answer: StageTimes,
-    /// Service: from the reading of a client's transaction until its answer is ready, all of the above in it.
+    /// Service: from receiving a client's transaction until its response is ready. This includes all of the stages
+    /// above.
     pub node: StageTimes,
-    /// Queue: a read is being confirmed. Service: it is served from the store.
+    /// Queue: confirming a linearizable read. Service: serving a read from the store.
     pub read: StageTimes,
 }
 
 impl Stages {
-    /// Everything so far.
+    /// Returns a sample of every stage's cumulative histograms.
     #[must_use]
     pub fn read(&self) -> Capped<StageRead, MAX_STAGES> {
         let all = [
@@ -143,34 +148,34 @@ impl Stages {
     }
 }
 
-/// A stage as it is told: counts since the start of the process.
+/// A sample of one stage's counters, cumulative since the process started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StageRead {
-    /// Which.
+    /// The name of the stage.
     pub name: String,
-    /// Waited before it.
+    /// The time spent waiting for the stage.
     pub queue: TimesRead,
-    /// Spent in it.
+    /// The time spent in the stage.
     pub service: TimesRead,
-    /// How often it worked.
+    /// The number of batches that the stage has processed.
     pub batches: u64,
-    /// For how long in all.
+    /// The total time spent on those batches, in nanoseconds.
     pub busy_nanos: u64,
 }
 
-/// A histogram as it is told.
+/// A sample of a latency histogram.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimesRead {
-    /// How many.
+    /// The number of observations.
     pub count: u64,
-    /// The sum of their times.
+    /// The sum of all observations, in nanoseconds.
     pub nanos: u64,
-    /// How many in each bucket of [`bucket`]; empty ones at the end are left out.
+    /// The count in each bucket, indexed as by [`bucket_index`]. Trailing empty buckets are omitted.
     pub buckets: Capped<u64, BUCKETS>,
 }
 
 impl TimesRead {
-    /// What was added since `before`.
+    /// Returns the observations added since the earlier sample `before`.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
         let earlier = before.buckets.0.iter().copied().chain(std::iter::repeat(0));
@@ -182,7 +187,8 @@ impl TimesRead {
         }
     }
 
-    /// Microseconds that this share of them did not exceed, within an eighth; 0 where there are none.
+    /// Returns the quantile `share` (0 to 1) in microseconds, rounded up by at most an eighth. Returns 0 if the
+    /// histogram is empty.
     #[must_use]
     pub fn quantile(&self, share: f64) -> u64 {
         let all: u64 = self.buckets.0.iter().fold(0, |sum, count| sum.saturating_add(*count));
@@ -190,7 +196,7 @@ impl TimesRead {
             clippy::cast_precision_loss,
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "a share of a count is about a count"
+            reason = "the rank of a quantile need not be exact"
         )]
         let wanted = ((all as f64 * share).ceil() as u64).clamp(1, all.max(1));
         let mut seen = 0_u64;
@@ -203,7 +209,7 @@ impl TimesRead {
         0
     }
 
-    /// Mean in microseconds.
+    /// Returns the mean in microseconds.
     #[must_use]
     pub fn mean(&self) -> f64 {
         #[expect(clippy::cast_precision_loss, reason = "a measurement")]
@@ -212,7 +218,7 @@ impl TimesRead {
     }
 }
 
-/// In which bucket so many microseconds are counted.
+/// Returns the index of the bucket for a duration of `micros` microseconds.
 #[must_use]
 pub fn bucket(micros: u64) -> usize {
     let octave = micros.checked_ilog2().unwrap_or(0);
@@ -224,7 +230,7 @@ pub fn bucket(micros: u64) -> usize {
     usize::try_from(first.saturating_add(within)).map_or(BUCKETS, |index| index.min(BUCKETS.saturating_sub(1)))
 }
 
-/// The most microseconds that are counted in a bucket.
+/// Returns the inclusive upper bound of a bucket, in microseconds.
 #[must_use]
 pub fn highest(bucket: usize) -> u64 {
     let bucket = u64::try_from(bucket).unwrap_or(u64::MAX);
@@ -243,7 +249,7 @@ fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// A list that is refused, while it is read, when it has more than `MAX` entries.
+/// A list of at most `MAX` entries. Deserialisation fails as soon as it reads more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Capped<T, const MAX: usize>(Vec<T>);
@@ -255,14 +261,14 @@ impl<T, const MAX: usize> Default for Capped<T, MAX> {
 }
 
 impl<T, const MAX: usize> Capped<T, MAX> {
-    /// The first `MAX` of these.
+    /// Creates a list from the first `MAX` of `items`.
     #[must_use]
     pub fn of(mut items: Vec<T>) -> Self {
         items.truncate(MAX);
         Self(items)
     }
 
-    /// The entries.
+    /// Returns the entries as a slice.
     #[must_use]
     pub fn as_slice(&self) -> &[T] {
         &self.0

@@ -1,5 +1,5 @@
-//! Keeps what other threads may know of the replica at any moment: its status, how far it has executed and the last
-//! blocks there, up to where it has a certificate, when its loop last turned, and counts that only grow.
+//! The node's status as other threads see it: the replica's state, the executed and certified heights, the most
+//! recently executed blocks, the event loop's liveness, and cumulative counters.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,22 +15,23 @@ use tokio::sync::watch;
 use crate::client_protocol::NodeStatus;
 use crate::clock;
 
-/// Executed blocks that are kept in memory, so that whoever follows the chain need not read each from the disk.
+/// The number of executed blocks kept in memory, so that subscribers that follow the chain need not read them from
+/// disk.
 const RECENT: usize = 8;
 
-/// Written by the run loop and the executor, read by everyone.
+/// The node's status, written mainly by the event loop and the executor, and readable from any thread.
 #[derive(Debug)]
 pub struct SharedStatus {
     node: Mutex<NodeStatus>,
     executed_time: AtomicU64,
     executed: watch::Sender<Height>,
-    /// The newest last, with what came of their transactions.
+    /// Recently executed blocks with their transactions' outcomes, oldest first.
     recent: Mutex<VecDeque<(Block, Vec<Outcome>)>>,
     certified: watch::Sender<Height>,
     began: Instant,
-    /// When the loop last turned, in ms since `began`.
+    /// When the event loop last ticked, in milliseconds since `began`.
     turned: AtomicU64,
-    /// The replica's estimate of the time at `began`; 0 until the loop has turned.
+    /// The replica's estimate of the time at `began`, or 0 before the event loop's first tick.
     began_time: AtomicU64,
     applied: AtomicU64,
     failed: AtomicU64,
@@ -38,7 +39,7 @@ pub struct SharedStatus {
 }
 
 impl SharedStatus {
-    /// Begins with what the store shows.
+    /// Creates the status from the values loaded at startup.
     #[must_use]
     pub fn new(node: NodeStatus, executed_time: TimeMs) -> Self {
         let (executed, _) = watch::channel(node.executed.height);
@@ -58,7 +59,7 @@ impl SharedStatus {
         }
     }
 
-    /// The loop has turned.
+    /// Records that the event loop is alive. Called at every tick.
     pub fn turn(&self) {
         self.turned.store(self.age_ms(), Ordering::Relaxed);
     }
@@ -67,13 +68,14 @@ impl SharedStatus {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Publishes the replica's estimate of the time now.
+    /// Publishes the replica's estimate of the current time.
     pub(crate) fn set_time(&self, time: TimeMs) {
         let began = time.get().saturating_sub(self.age_ms());
         self.began_time.store(began, Ordering::Relaxed);
     }
 
-    /// The time now by the replica's estimate, which is right even if this node's wall clock alone is wrong.
+    /// Returns the current time by the replica's estimate, which is right even if this node's wall clock alone is
+    /// wrong.
     pub(crate) fn time(&self) -> TimeMs {
         match self.began_time.load(Ordering::Relaxed) {
             0 => clock::wall(),
@@ -86,25 +88,25 @@ impl SharedStatus {
         self.executed_time().since(self.time())
     }
 
-    /// How long ago the loop turned last: some 10 ms, or it is stuck.
+    /// Returns the time since the event loop's last tick. Much more than 10 ms means that the loop is stalled.
     #[must_use]
     pub fn since_turn(&self) -> Duration {
         let turned = Duration::from_millis(self.turned.load(Ordering::Relaxed));
         self.began.elapsed().saturating_sub(turned)
     }
 
-    /// This node follows another leader than before, or none.
+    /// Counts a change of the known leader, including a change to or from no leader.
     pub fn count_leader_change(&self) {
         self.leader_changes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How often that happened since the start.
+    /// Returns the number of leader changes since startup.
     #[must_use]
     pub fn leader_changes(&self) -> u64 {
         self.leader_changes.load(Ordering::Relaxed)
     }
 
-    /// Counts what came of the transactions of a block.
+    /// Adds a block's results to the counters of applied and failed transactions.
     pub fn count_results(&self, results: &[TransactionResult]) {
         let all = u64::try_from(results.len()).unwrap_or(u64::MAX);
         let applied = results
@@ -116,7 +118,7 @@ impl SharedStatus {
         self.failed.fetch_add(all.saturating_sub(applied), Ordering::Relaxed);
     }
 
-    /// Transactions that this node has executed since its start: with effect, and without.
+    /// Returns the numbers of applied and of failed transactions that this node has executed since startup.
     #[must_use]
     pub fn results(&self) -> (u64, u64) {
         (
@@ -125,38 +127,39 @@ impl SharedStatus {
         )
     }
 
-    /// Replaces the status.
+    /// Updates the status under its lock.
     pub fn set(&self, change: impl FnOnce(&mut NodeStatus)) {
         change(&mut self.node.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// The status now.
+    /// Returns a copy of the current status.
     #[must_use]
     pub fn get(&self) -> NodeStatus {
         self.node.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Which node this is.
+    /// Returns this node's slot.
     #[must_use]
     pub fn slot(&self) -> Slot {
         self.node.lock().unwrap_or_else(PoisonError::into_inner).slot
     }
 
-    /// The node's name, where its disk has no room for more.
+    /// Returns the node's name if its disk is below the minimum free space, and `None` otherwise.
     #[must_use]
     pub fn disk_full(&self) -> Option<String> {
         let node = self.node.lock().unwrap_or_else(PoisonError::into_inner);
         node.disk.full.then(|| node.name.clone())
     }
 
-    /// Whether it leads.
+    /// Returns whether this node is the leader.
     #[must_use]
     pub fn leads(&self) -> bool {
         let node = self.node.lock().unwrap_or_else(PoisonError::into_inner);
         node.leader == Some(node.slot)
     }
 
-    /// Keeps a block that was executed; to be called before [`Self::set_executed`], which wakes those who want it.
+    /// Caches an executed block. Call it before [`Self::set_executed`], which wakes the subscribers that read the
+    /// block.
     pub fn keep(&self, block: &Block, results: &[TransactionResult]) {
         let outcomes = results.iter().map(|result| result.outcome).collect();
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
@@ -166,7 +169,7 @@ impl SharedStatus {
         recent.push_back((block.clone(), outcomes));
     }
 
-    /// An executed block and what came of its transactions, if it is one of the last.
+    /// Returns an executed block and its transactions' outcomes, if the block is still cached.
     #[must_use]
     pub fn recent(&self, height: Height) -> Option<(Block, Vec<Outcome>)> {
         let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
@@ -176,37 +179,37 @@ impl SharedStatus {
             .cloned()
     }
 
-    /// A block was executed.
+    /// Publishes the height and time of the last executed block.
     pub fn set_executed(&self, height: Height, time: TimeMs) {
         self.executed_time.fetch_max(time.get(), Ordering::Relaxed);
         self.executed.send_replace(height);
     }
 
-    /// Time of the last executed block.
+    /// Returns the time of the last executed block.
     #[must_use]
     pub fn executed_time(&self) -> TimeMs {
         TimeMs(self.executed_time.load(Ordering::Relaxed))
     }
 
-    /// There is a certificate of this height.
+    /// Publishes the height of the newest certificate.
     pub fn set_certified(&self, height: Height) {
         self.certified.send_replace(height);
     }
 
-    /// Tells of each certified height.
+    /// Returns a receiver that follows the certified height.
     #[must_use]
     pub fn watch_certified(&self) -> watch::Receiver<Height> {
         self.certified.subscribe()
     }
 
-    /// Tells of each executed height.
+    /// Returns a receiver that follows the executed height.
     #[must_use]
     pub fn watch_executed(&self) -> watch::Receiver<Height> {
         self.executed.subscribe()
     }
 }
 
-/// A role as operators say it.
+/// Returns the name of a role as shown to operators.
 #[must_use]
 pub fn role(role: Role) -> &'static str {
     match role {

@@ -1,7 +1,6 @@
-//! Keeps what a process has used of its machine: processor, memory, disk, as Linux counts it under `/proc/self`;
-//! and what the machine itself was denied.
+//! CPU, memory and disk usage of this process, and the machine's CPU steal time, read from `/proc` on Linux.
 //!
-//! Invariant: what cannot be read is zero, never an error: nothing depends on it. Other systems have zeros.
+//! A value that cannot be read is reported as zero and never as an error. On other systems, all values are zero.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,43 +11,44 @@ use serde::{Deserialize, Serialize};
 
 use crate::stages::Capped;
 
-/// Most names of threads that an answer has.
+/// The maximum number of thread names in a response.
 pub const MAX_THREADS: usize = 64;
-/// Clock ticks in a second, as `/proc` counts: 100 on every architecture that Linux tells user space about here.
+/// The length of a clock tick in `/proc`, in milliseconds. Linux reports 100 ticks per second on the supported
+/// architectures.
 const TICK_MS: u64 = 10;
 
-/// What a process has used since its start.
+/// The resources that a process has used since it started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    /// Processor time in the program, ms.
+    /// CPU time in user mode, in milliseconds.
     pub user_ms: u64,
-    /// Processor time in the system for it, ms.
+    /// CPU time in kernel mode, in milliseconds.
     pub system_ms: u64,
-    /// Bytes that it has caused to be sent to a disk.
+    /// The number of bytes that the process has caused to be written to disk.
     pub written: u64,
-    /// Memory that it holds, bytes.
+    /// The resident memory, in bytes.
     pub resident: u64,
-    /// The most that it ever held.
+    /// The peak resident memory, in bytes.
     pub resident_peak: u64,
-    /// Its living threads, those of one name together.
+    /// The usage of the live threads, grouped by name.
     pub threads: Capped<ThreadUsage, MAX_THREADS>,
 }
 
-/// What the threads of one name have used.
+/// The combined usage of all threads with the same name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ThreadUsage {
-    /// The name, as the system keeps it: 15 bytes at most.
+    /// The thread name, which the kernel truncates to 15 bytes.
     pub name: String,
-    /// How many.
+    /// The number of threads with this name.
     pub count: u64,
-    /// Processor time, ns.
+    /// CPU time, in nanoseconds.
     pub cpu_nanos: u64,
-    /// How long they were ready to run and had no processor, ns.
+    /// The time spent runnable but waiting for a CPU, in nanoseconds.
     pub ready_nanos: u64,
 }
 
 impl Usage {
-    /// Of this process, now.
+    /// Reads the current usage of this process.
     #[must_use]
     pub fn now() -> Self {
         let (user_ms, system_ms) = processor(&text("/proc/self/stat"));
@@ -77,7 +77,8 @@ fn field(text: &str, name: &str) -> u64 {
     number.and_then(|number| number.parse().ok()).unwrap_or(0)
 }
 
-/// User and system time, ms. The name, second in the line, may hold anything, also brackets and spaces.
+/// Parses the user and system CPU time, in milliseconds. The second field is the process name, which may contain
+/// parentheses and spaces.
 fn processor(stat: &str) -> (u64, u64) {
     let after = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let mut fields = after
@@ -106,26 +107,27 @@ fn threads() -> Vec<ThreadUsage> {
     found.into_values().collect()
 }
 
-/// How long a thread has had a processor, and was ready to run without one, ns.
+/// Returns a thread's CPU time and run-queue wait, in nanoseconds.
 fn times(schedstat: &Path) -> (u64, u64) {
     let times = fs::read_to_string(schedstat).unwrap_or_default();
     let mut times = times.split_whitespace().map(|field| field.parse().unwrap_or(0));
     (times.next().unwrap_or(0), times.next().unwrap_or(0))
 }
 
-/// How long the calling thread was ready to run and had no processor, since it began.
+/// Returns the total time that the calling thread has been runnable but waiting for a CPU.
 #[must_use]
 pub fn kept_waiting() -> Duration {
     Duration::from_nanos(times(Path::new("/proc/thread-self/schedstat")).1)
 }
 
-/// How long the host of this virtual machine has kept its cores from running, since it began; all cores together.
+/// Returns the CPU steal time since boot, summed over all cores: the time during which the hypervisor did not run this
+/// virtual machine.
 #[must_use]
 pub fn stolen() -> Duration {
     steal(&text("/proc/stat"))
 }
 
-/// The eighth number of the first line, see `proc_stat(5)`.
+/// Parses the steal time, which is the eighth number of the first line. See `proc_stat(5)`.
 fn steal(stat: &str) -> Duration {
     let field = stat.lines().next().and_then(|all| all.split_whitespace().nth(8));
     let ticks: u64 = field.and_then(|ticks| ticks.parse().ok()).unwrap_or(0);

@@ -1,8 +1,8 @@
-//! Keeps which transactions this node has verified lately, so that a signature is checked once from admission to block;
-//! and how long that took.
+//! Cache of recently verified transaction signatures, so that a signature verified at admission is not verified again
+//! in a block. It also measures the time spent on verification.
 //!
-//! Invariant: an id does not cover its signature, so both must be equal to count as verified. Two generations bound the
-//! memory: when the young one is full it becomes the old one.
+//! A transaction's id does not cover its signature, so a cache hit requires both to match. Memory is bounded by two
+//! generations: when the young one is full, it replaces the old one.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +22,7 @@ struct Generations {
     old: HashMap<TransactionId, Signature>,
 }
 
-/// Shared between admission and inspection.
+/// Verifies transaction signatures and caches the valid ones. Shared by admission and the message validator.
 #[derive(Debug, Default)]
 pub struct VerifiedMemory {
     checkers: Checkers,
@@ -32,7 +32,7 @@ pub struct VerifiedMemory {
 }
 
 impl VerifiedMemory {
-    /// Nothing is verified yet; `checkers` will do it.
+    /// Creates an empty cache that verifies signatures on the given pool.
     #[must_use]
     pub fn with(checkers: Checkers) -> Self {
         Self {
@@ -41,13 +41,14 @@ impl VerifiedMemory {
         }
     }
 
-    /// Whether every one of `claims` is good. Remembers nothing: blocks are remembered as a whole.
+    /// Returns whether every signature in `claims` is valid. It caches nothing, because the validator caches whole
+    /// blocks.
     #[must_use]
     pub fn are_good(&self, claims: &[SignedHash]) -> bool {
         self.checkers.are_good(claims)
     }
 
-    /// Verifies many at once, and remembers those whose signatures are their senders'.
+    /// Verifies a batch of transactions, and caches those with a valid signature.
     #[must_use]
     pub fn verify_all(
         &self,
@@ -69,14 +70,15 @@ impl VerifiedMemory {
         verdicts
     }
 
-    /// How many signatures were verified since the start, and how long that took in all.
+    /// Returns the number of signatures that [`Self::verify_all`] has checked since startup, and the total time it
+    /// took.
     #[must_use]
     pub fn spent(&self) -> (u64, Duration) {
         let took = Duration::from_nanos(self.nanos.load(Ordering::Relaxed));
         (self.signatures.load(Ordering::Relaxed), took)
     }
 
-    /// Which of these are known to be verified, signature included.
+    /// Returns, for each transaction, whether it is cached with the same signature.
     #[must_use]
     pub fn known(&self, transactions: &[&SignedTransaction]) -> Vec<bool> {
         let generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,10 +1,12 @@
-//! Keeps the watermark file: what this node has promised at least, remembered beside the store, so that a store which
-//! lost some of it (an old copy put back, a log cut short by a bad disk) is known as such before anything is sent.
+//! The watermark file: a lower bound on this node's votes and acknowledgements, kept outside the store. At startup,
+//! before anything is sent, it reveals a store that has lost writes, for example because an old copy was restored or a
+//! bad disk truncated the log. The startup code and the engine decide how to recover.
 //!
-//! Invariants: what it says was durable in the store before; of its two slots, written in turn, one is always whole; a
-//! writing is one positioned write, synced only now and then, so a power cut may take the newest ones back: then the
-//! memory of the peers counts. The bytes stand in `ledger/FORMAT.md`, section 10.
-//! Leaves what a node does that has forgotten something to `start` and to the engine.
+//! Invariants: whatever the file records was already durable in the store. The file has two slots that are written
+//! alternately, so one is always intact. Each update is a single positioned write and is fsynced only occasionally, so
+//! a power cut may lose the newest updates; the peers' records of this node cover that case.
+//!
+//! The byte format is in `ledger/FORMAT.md`, section 10.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,71 +17,72 @@ use quipu_consensus::message::Promise;
 use quipu_crypto::hash::{Context, HASH_LENGTH, Hash};
 use quipu_crypto::id::{BlockId, Height, Incarnation, Term};
 
-/// Name of the file, in the node's directory.
+/// The name of the watermark file in the node directory.
 pub const WATERMARK_FILE: &str = "watermark";
-/// The version of its bytes.
+/// The version of the file format.
 const VERSION: u32 = 1;
-/// Bytes of a slot before its checksum.
+/// The size of a slot without its checksum, in bytes.
 const CONTENT: usize = 100;
-/// Bytes of a slot.
+/// The size of a slot, in bytes.
 const SLOT: usize = CONTENT + HASH_LENGTH;
-/// Where the second slot begins: in another sector and another page than the first.
+/// The offset of the second slot, in a different sector and page than the first.
 const SECOND: usize = 4096;
-/// Length of the file.
+/// The size of the file, in bytes.
 const LENGTH: usize = 2 * SECOND;
 
-/// Why the file cannot be used.
+/// An error while opening the watermark file.
 #[derive(Debug, thiserror::Error)]
 pub enum WatermarkError {
-    /// It cannot be read or written.
+    /// The file cannot be read or created.
     #[error("{}: {source}", path.display())]
     File {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Neither slot is whole.
+    /// Neither slot is intact.
     #[error(
-        "{} is damaged, in both of its slots: the disk, or whoever wrote there, has damaged what this node knew of \
-         its own promises. Look after the disk first. Then restore the file, or remove it: the node then starts on \
-         what the other nodes remember of it",
+        "{} is corrupt in both of its slots, so this node has lost its record of what it acknowledged. \
+             Check the disk first. Then restore the file, or remove it: the node then relies on the other \
+             nodes' records of what it acknowledged",
         path.display()
     )]
     Damaged {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
     },
-    /// It was written for another data directory.
+    /// The file belongs to another data directory.
     #[error(
-        "{} is the watermark of incarnation {found}, this is {here}: files of two nodes were mixed; put this node's \
-         own file back",
+        "{} is the watermark of incarnation {found}, but this node is incarnation {here}: the files of two \
+             nodes were mixed up; restore this node's own file",
         path.display()
     )]
     Foreign {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// In the file.
+        /// The incarnation recorded in the file.
         found: Incarnation,
-        /// Of the node.
+        /// The incarnation of this node.
         here: Incarnation,
     },
 }
 
-/// The open file.
+/// An open watermark file.
 #[derive(Debug)]
 pub struct WatermarkFile {
     file: File,
     incarnation: Incarnation,
-    /// Number of the last writing.
+    /// The sequence number of the last write.
     number: u64,
 }
 
 impl WatermarkFile {
-    /// Opens the file in the node's directory `dir`, or makes it; and what it says, where it was there.
+    /// Opens the file in the node directory `dir`, or creates it. Also returns the recorded watermark if the file
+    /// already existed.
     ///
     /// # Errors
-    /// Where it is damaged or another node's.
+    /// Fails on an I/O error, or if the file is corrupt or belongs to another node.
     pub fn open(dir: &Path, incarnation: Incarnation) -> Result<(Self, Option<Promise>), WatermarkError> {
         let path = dir.join(WATERMARK_FILE);
         let failed = |source| WatermarkError::File {
@@ -123,10 +126,10 @@ impl WatermarkFile {
         Ok((opened, Some(last.promise)))
     }
 
-    /// Writes the watermark, over the older slot.
+    /// Overwrites the older slot with a new watermark, without an fsync.
     ///
     /// # Errors
-    /// Where the system refuses; nothing that was written before is lost by it.
+    /// Fails on an I/O error. The previous watermark remains intact.
     pub fn write(&mut self, promise: &Promise) -> io::Result<()> {
         let number = self.number.wrapping_add(1);
         let slot = Slot {
@@ -139,16 +142,16 @@ impl WatermarkFile {
         Ok(())
     }
 
-    /// Brings what was written to the disk.
+    /// Fsyncs the file.
     ///
     /// # Errors
-    /// Where the system refuses.
+    /// Fails on an I/O error.
     pub fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
     }
 }
 
-/// Makes the file whole at its place, with room for both slots: no later writing needs more of the disk.
+/// Creates the file atomically and at its full size, so that later writes need no additional disk space.
 fn create(dir: &Path, path: &Path, incarnation: Incarnation) -> io::Result<File> {
     let first = Slot {
         number: 0,
@@ -173,12 +176,12 @@ fn create(dir: &Path, path: &Path, incarnation: Incarnation) -> io::Result<File>
     Ok(file)
 }
 
-/// Where the writing with that number stands.
+/// Returns the file offset of the write with this sequence number.
 const fn offset(number: u64) -> u64 {
     if number.is_multiple_of(2) { 0 } else { SECOND as u64 }
 }
 
-/// The slot of the writings with the parity of `number`; none where it is not whole.
+/// Reads the slot that the write with sequence number `number` uses. Returns `None` if the slot is not intact.
 fn read_slot(file: &File, number: u64) -> io::Result<Option<Slot>> {
     let mut bytes = [0; SLOT];
     match file.read_exact_at(&mut bytes, offset(number)) {
@@ -188,7 +191,7 @@ fn read_slot(file: &File, number: u64) -> io::Result<Option<Slot>> {
     }
 }
 
-/// One slot.
+/// The contents of one of the file's two slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Slot {
     number: u64,
@@ -329,7 +332,7 @@ mod tests {
             }
             let (mut file, last) = WatermarkFile::open(dir.path(), HERE).unwrap();
             prop_assert_eq!(last, Some(watermark(writings)));
-            // A power cut in the midst of the next writing.
+            // Simulate a power cut during the next write.
             let next = writings.saturating_add(1);
             file.write(&watermark(next)).unwrap();
             let at = offset(next).saturating_add(torn as u64);

@@ -1,9 +1,11 @@
-//! Keeps what every node has signed lately, as far as it passed by here, and notices when one contradicts itself.
+//! Equivocation detection: records the headers, votes and commit signatures that each node has recently signed, and
+//! notices when two of them conflict.
 //!
-//! Invariants: only what was verified is kept, so that nobody can put false words in front of true ones. Memory is
-//! bounded for each node, the oldest terms go first: nobody can push out what others have said. Pure: it decides
-//! nothing, and nothing waits for it. Leaves verifying what is shown to `inspect`, and the whole of a lie to
-//! [`crate::evidence`].
+//! Invariants: only verified statements are recorded, so a forgery cannot displace a genuine one. Votes and commit
+//! signatures are bounded per node and the oldest terms are evicted first, so one node cannot evict another's.
+//!
+//! The detector performs no I/O, and no decision waits for it. The message validator verifies its input, and the
+//! evidence thread turns its output into complete evidence.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +17,19 @@ use quipu_ledger::evidence::{Lie, SignedHeader, votes_in};
 use quipu_ledger::rules::Ancestors;
 use quipu_ledger::vote::VoteStatement;
 
-/// Headers that are kept, and statements of each kind of each voter.
+/// The maximum number of recorded headers, and of statements of each kind per voter.
 const MOST: usize = 1024;
-/// Suspicions that wait until somebody asks.
+/// The maximum number of candidates that wait to be collected.
 const MOST_FOUND: usize = 16;
 
-/// What may be evidence.
+/// Possible evidence of misbehaviour, which the evidence thread has yet to confirm.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Suspicion {
-    /// These two statements.
+    /// Two conflicting statements signed by the same node.
     Lie(Box<Lie>),
-    /// This header: the store has another one of its height and term.
+    /// A header that differs from the stored header with the same height and term.
     Block(Box<SignedHeader>),
-    /// This header: it names another result of execution than this node has found.
+    /// A header whose execution commitment differs from the one this node computed.
     Result(Box<SignedHeader>),
 }
 
@@ -37,10 +39,10 @@ impl From<Lie> for Suspicion {
     }
 }
 
-/// What each voter has signed, by the place of which it speaks.
+/// Each voter's signed statements, keyed by the position (term, or term and height) that they refer to.
 type Statements<Place, Statement> = BTreeMap<Slot, BTreeMap<Place, (Statement, Signature)>>;
 
-/// See the module.
+/// Detects conflicting statements signed by the same node.
 #[derive(Debug, Default)]
 pub struct Witness {
     blocks: BTreeMap<(Term, Height), SignedHeader>,
@@ -51,12 +53,12 @@ pub struct Witness {
 }
 
 impl Witness {
-    /// What was noticed since this was last asked.
+    /// Returns the candidates found since the last call.
     pub fn take(&mut self) -> Vec<Suspicion> {
         std::mem::take(&mut self.found)
     }
 
-    /// Keeps the header of a block that was found good.
+    /// Records the header of a valid block.
     pub fn block(&mut self, header: &Header, signature: Option<Signature>) {
         let Some(signature) = signature else { return };
         let place = (header.term, header.height);
@@ -71,8 +73,8 @@ impl Witness {
         keep(&mut self.blocks, place, signed);
     }
 
-    /// What a header that a peer shows, good or not, may be against what is known to be good; `stored` is the chain in
-    /// the store, which ends at `end`.
+    /// Compares a header from a peer, valid or not, with the known valid headers, and returns a candidate if it
+    /// conflicts with one. `stored` is the chain in the store, and `end` is the height of its tip.
     #[must_use]
     pub fn compare(&self, stored: &dyn Ancestors, end: Height, shown: &SignedHeader) -> Option<Suspicion> {
         let header = &shown.header;
@@ -89,12 +91,13 @@ impl Witness {
         }
     }
 
-    /// An opening block on `last` was found good, but for its proposer's signature: its votes are real.
+    /// Records the votes in an opening block whose parent is `last`. The votes must have been verified; the proposer's
+    /// signature need not have been.
     pub fn opening(&mut self, block: &Block, last: BlockId) {
         votes_in(block, last).into_iter().for_each(|vote| self.vote(vote));
     }
 
-    /// A vote was verified.
+    /// Records a verified vote.
     pub fn vote(&mut self, vote: (VoteStatement, Signature)) {
         let own = self.votes.entry(vote.0.voter).or_default();
         let lie = match own.get(&vote.0.term) {
@@ -107,7 +110,7 @@ impl Witness {
         self.suspect(lie.map(Suspicion::from));
     }
 
-    /// The node in slot `by` has signed that it stored a block; that was verified.
+    /// Records a verified commit signature, in which the node in slot `by` states that it has stored a block.
     pub fn stored(&mut self, by: Slot, stored: (CommitStatement, Signature)) {
         let place = (stored.0.view, stored.0.height);
         let own = self.stored.entry(by).or_default();
@@ -121,7 +124,7 @@ impl Witness {
         self.suspect(lie.map(Suspicion::from));
     }
 
-    /// A certificate was found valid.
+    /// Records the commit signatures in a verified certificate.
     pub fn certificate(&mut self, header: &Header, certificate: &Certificate) {
         let statement = certificate.statement(header.network);
         for entry in &certificate.signatures {
@@ -129,7 +132,7 @@ impl Witness {
         }
     }
 
-    /// Keeps a suspicion until somebody asks for it.
+    /// Queues a candidate for [`Self::take`], unless the queue is full.
     pub fn suspect(&mut self, found: Option<Suspicion>) {
         let room = self.found.len() < MOST_FOUND;
         self.found.extend(found.filter(|_| room));

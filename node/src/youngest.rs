@@ -1,11 +1,11 @@
-//! Keeps a queue that never holds its sender up: where it is full the oldest is lost.
+//! A bounded queue that never blocks its sender: when it is full, the oldest item is dropped.
 //!
-//! For what somebody may come too late to take, and of which only the youngest matter.
+//! It suits updates of which a slow consumer needs only the most recent ones.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The queue; its clones are its ends.
+/// A bounded queue that drops its oldest item when full. Clones share the same queue.
 #[derive(Debug)]
 pub struct Youngest<T> {
     most: usize,
@@ -22,7 +22,7 @@ impl<T> Clone for Youngest<T> {
 }
 
 impl<T> Youngest<T> {
-    /// Holds at most so many.
+    /// Creates a queue that holds at most `most` items.
     #[must_use]
     pub fn new(most: usize) -> Self {
         Self {
@@ -31,7 +31,7 @@ impl<T> Youngest<T> {
         }
     }
 
-    /// Adds one, the youngest.
+    /// Appends an item, dropping the oldest if the queue is full.
     pub fn push(&self, item: T) {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.len() >= self.most {
@@ -40,7 +40,7 @@ impl<T> Youngest<T> {
         waiting.push_back(item);
     }
 
-    /// Takes all, the oldest first.
+    /// Removes and returns all items, oldest first.
     #[must_use]
     pub fn take(&self) -> VecDeque<T> {
         std::mem::take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner))

@@ -1,8 +1,8 @@
-//! Keeps who has executed what: the quadruples of this node and how far its peers agree with them.
+//! Tracking of execution results: this node's execution commitments, and the height up to which each peer agrees with
+//! them.
 //!
-//! Invariant: a leader names a height as executed only if a majority that includes itself found the same quadruple
-//! (see `docs/consensus.md`, "Execution commitments"). Reports concern committed blocks, so they remain valid across
-//! terms.
+//! Invariant: a leader puts an execution commitment in a header only if the leader and a quorum have computed it (see
+//! `docs/consensus.md`, "Execution commitments"). Reports concern committed blocks, so they remain valid across terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,22 +11,22 @@ use quipu_consensus::message::Report;
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::Executed;
 
-/// What this node and its peers have executed.
+/// The execution results of this node and its peers.
 #[derive(Debug)]
 pub(super) struct Agreement {
-    /// Own quadruples, from the one that the last committed block names on.
+    /// This node's execution commitments, starting with the one in the last committed header.
     own: BTreeMap<Height, Executed>,
-    /// Up to where each peer is known to agree.
+    /// The height up to which each peer is known to agree.
     agreed: BTreeMap<Slot, Height>,
-    /// Reports about heights that this node has not executed yet: of each peer the oldest and the newest. The oldest
-    /// falls due soon, also where the peer stays ahead for ever.
+    /// Each peer's oldest and newest report for heights that this node has not executed yet. The oldest is kept because
+    /// it can be compared soon, even if the peer always stays ahead.
     ahead: BTreeMap<Slot, (Report, Report)>,
-    /// Peers that found another quadruple.
+    /// The peers that reported a different execution commitment.
     differing: BTreeSet<Slot>,
 }
 
 impl Agreement {
-    /// Begins with what the store knows; at least one quadruple.
+    /// Starts from the execution commitments in the store. `own` must not be empty.
     pub(super) fn new(own: BTreeMap<Height, Executed>) -> Self {
         Self {
             own,
@@ -36,17 +36,17 @@ impl Agreement {
         }
     }
 
-    /// The quadruple that this node found at `height`, where it is still needed.
+    /// Returns this node's execution commitment at `height`, if it has been computed and is still retained.
     pub(super) fn at(&self, height: Height) -> Option<&Executed> {
         self.own.get(&height)
     }
 
-    /// The last height that this node has executed.
+    /// Returns the last height that this node has executed.
     pub(super) fn executed(&self) -> Height {
         self.own.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// This node executed one more block.
+    /// Records the result of the next locally executed block, and compares the reports that were waiting for it.
     pub(super) fn executed_here(&mut self, executed: Executed) {
         self.own.insert(executed.height, executed);
         let is_due = |report: &Report| report.height <= executed.height;
@@ -65,13 +65,13 @@ impl Agreement {
         }
     }
 
-    /// Forgets quadruples below `height`: no later block can name them.
+    /// Discards the execution commitments below `height`, because no later block can contain them.
     pub(super) fn forget_below(&mut self, height: Height) {
         let keep = height.min(self.executed());
         self.own = self.own.split_off(&keep);
     }
 
-    /// A peer said what it has executed.
+    /// Records a peer's report of its execution result.
     pub(super) fn reported(&mut self, slot: Slot, report: Report) {
         if report.height > self.executed() {
             let (_, newest) = self.ahead.entry(slot).or_insert((report, report));
@@ -91,7 +91,7 @@ impl Agreement {
         }
     }
 
-    /// The greatest height whose quadruple a majority of every voter set, this node included, agrees on.
+    /// Returns the highest execution commitment on which this node and a majority of each voter set agree.
     pub(super) fn named(&self, me: Slot, configuration: &Configuration) -> Option<&Executed> {
         let own = self.executed();
         let mut height = self.majority(me, own, &configuration.voters);
@@ -117,7 +117,7 @@ impl Agreement {
         heights.get(quorum).copied().unwrap_or_default().min(own)
     }
 
-    /// Whether a majority of the voters found other quadruples than this node: it must not lead.
+    /// Returns whether a majority of the voters computed different results than this node. If so, it must not lead.
     pub(super) fn in_minority(&self, voters: &BTreeSet<Slot>) -> bool {
         self.differing.intersection(voters).count() > voters.len() / 2
     }

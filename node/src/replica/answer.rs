@@ -1,8 +1,8 @@
-//! Keeps the transactions of this node's clients until their fate is known: they are forwarded to the leader, again
-//! after a change of leader or a silence, and answered when a block with them is executed here.
+//! Forwarding of client transactions to the leader, and responses to their clients. A transaction is forwarded again
+//! after a timeout or a change of leader, and is answered when this node executes a block that contains it.
 //!
-//! Invariant: nobody waits for ever: a transaction is answered with its result, or as expired once an executed block
-//! has reached its expiry (on an idle network the leader is asked to cut one).
+//! Invariant: no client waits forever. It gets either the transaction's result, or an expiry error once an executed
+//! block's time has reached the expiry. On an idle network, the leader is asked to propose such a block.
 
 use quipu_consensus::engine::Role;
 use quipu_consensus::input::{SessionId, Tick};
@@ -74,7 +74,8 @@ impl Replica {
         }
     }
 
-    /// Sends to the leader what waits to be sent, or puts it in the own pool.
+    /// Forwards the transactions in the outbox to the leader, or adds them to the local mempool if this node is the
+    /// leader.
     pub(super) fn forward(&mut self, now: Tick, out: &mut Vec<Action>) {
         if self.waiting.outbox.is_empty() {
             return;
@@ -130,7 +131,7 @@ impl Replica {
         self.refuse(&full, RETRY_AFTER_MS, out);
     }
 
-    /// The leader had no room for these.
+    /// Handles the leader's report that it had no capacity for these transactions.
     pub(super) fn refused_by(
         &mut self,
         from: Slot,
@@ -139,13 +140,15 @@ impl Replica {
         retry_after_ms: u64,
         out: &mut Vec<Action>,
     ) {
-        // What another says comes late: meanwhile they went to whoever leads now.
+        // A report from any other node or session is stale: the transactions have since been sent to the current
+        // leader.
         if self.leader_session() == Some((from, session)) {
             self.refuse(transactions, retry_after_ms, out);
         }
     }
 
-    /// Answers *busy* to those who wait for these, where it is certain that nobody has them.
+    /// Responds with *busy* to the clients of these transactions, except for those that another send may have
+    /// delivered.
     fn refuse(&mut self, transactions: &[TransactionId], retry_after_ms: u64, out: &mut Vec<Action>) {
         for refused in transactions.iter().filter_map(|id| self.waiting.refuse(id)) {
             let rejection = Rejection::Busy { retry_after_ms };
@@ -156,7 +159,7 @@ impl Replica {
         }
     }
 
-    /// Tells peers for which of their transactions there was no room.
+    /// Tells peers which of their forwarded transactions were dropped for lack of capacity.
     pub(super) fn tell_refusals(&mut self, out: &mut Vec<Action>) {
         for ((slot, session), transactions) in std::mem::take(&mut self.refusals) {
             let busy = PeerFrame::Busy {
@@ -167,7 +170,7 @@ impl Replica {
         }
     }
 
-    /// Answers those whose transaction was executed in this block, or can no longer be.
+    /// Responds to the clients whose transactions were executed in `block`.
     pub(super) fn answer_executed(&mut self, block: &ExecutedBlock, out: &mut Vec<Action>) {
         if self.waiting.is_empty() {
             return;
@@ -196,8 +199,9 @@ impl Replica {
         }
     }
 
-    /// Now and then: sends again what was met with silence, answers what an executed block has outlived, and asks for a
-    /// block where the chain's time stands still before an expiry.
+    /// Periodically sweeps the pending transactions. It resends those that timed out, rejects those that expired by the
+    /// time of the last executed block, and requests a block if an expiry has passed by the clock but not in block
+    /// time.
     pub(super) fn expire_waiting(&mut self, moment: &Moment<'_>, out: &mut Vec<Action>) {
         if moment.now.0.saturating_sub(self.waiting.swept.0) < FORWARD_AGAIN_MS / 4 {
             return;
@@ -205,7 +209,7 @@ impl Replica {
         self.waiting.swept = moment.now;
         let reached = self.executed_time;
         let time = self.time(moment.now);
-        // What waits there already has not been sent yet: no leader is known.
+        // If the outbox is not empty, no leader is reachable, so there is no point in adding resends.
         let nothing_to_send = self.waiting.outbox.is_empty();
         let all_arrived = self
             .leader_link_busy
@@ -243,7 +247,7 @@ impl Replica {
         }
     }
 
-    /// Somebody waits for the chain's time to reach `time`.
+    /// Requests a block whose time is at least `time`, on behalf of a waiting client.
     pub(super) fn ask_for_block_at(&mut self, time: TimeMs, out: &mut Vec<Action>) {
         if self.role == Role::Leader {
             let reached = self.chain.tip().header().time;

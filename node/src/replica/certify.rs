@@ -1,9 +1,11 @@
-//! Keeps a replica's part in commit certificates: signing what the leader names, and as leader asking for signatures,
-//! gathering them, carrying what they make in the next block and telling everybody.
+//! Commit certificates. A voter signs the block that the leader selects. The leader requests and collects the
+//! signatures, broadcasts the resulting certificate and includes it in its next block.
 //!
-//! Invariants: a signature leaves only when its block and the record of it are durable; one certificate at a time is
-//! under way, and no block is cut for one. Which block may be signed is the engine's to say, what a certificate proves
-//! the ledger's; signatures of others were verified before they come here.
+//! Invariants: a signature is sent only after its block and the record of signing it are durable. Only one certificate
+//! is collected at a time, and no block is proposed just to carry one.
+//!
+//! The engine decides which block may be signed, and the ledger decides whether a certificate is valid. Peers'
+//! signatures are verified before they reach the replica.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,31 +30,31 @@ use crate::limits::{CERTIFY_AGAIN_MS, CERTIFY_INTERVAL_MS};
 use crate::network;
 use crate::peer_protocol::PeerFrame;
 
-/// What a replica knows of certificates.
+/// The newest certificate, and the state of signing and collecting the next one.
 #[derive(Debug)]
 pub(super) struct Certifying {
-    /// The newest one: it is of this chain, and final.
+    /// The newest certificate. Its block is in the local chain and is final.
     newest: Option<Certificate>,
-    /// The header that it is of, where the engine had its block.
+    /// The header of that block, if the engine had the block in memory.
     header: Option<SignedHeader>,
-    /// Blocks of this chain carry certificates up to that of this height.
+    /// The highest certified height among the certificates carried in blocks of the local chain.
     carried: Height,
-    /// What the engine wants signed, and the write that the signature waits for.
+    /// The block that the engine wants signed, and the write that must be durable before the signature is sent.
     wanted: Option<(Arc<ChainTip>, Option<PersistSeq>)>,
-    /// At a leader: its own signatures, while they wait.
+    /// On the leader: its own signatures, and the write that must be durable before they count.
     own: Option<(PersistSeq, Vec<Signed>)>,
     /// Writes up to this one are durable.
     durable: Option<PersistSeq>,
-    /// At a leader: the last signature of each voter, (slot, outgoing), and of which block it is.
+    /// On the leader: each voter's latest signature and its block, keyed by `(slot, outgoing)`.
     signatures: BTreeMap<(Slot, bool), (BlockId, Signature)>,
-    /// At a leader: when it last asked.
+    /// On the leader: when it last requested signatures.
     asked_at: Tick,
-    /// Whether what it asked for has not come.
+    /// Whether the last request has not produced a certificate yet.
     under_way: bool,
 }
 
 impl Certifying {
-    /// Begins with the newest certificate in the store.
+    /// Starts from the newest certificate in the store.
     pub(super) fn new(newest: Option<Certificate>) -> Self {
         Self {
             newest,
@@ -76,12 +78,12 @@ impl Certifying {
         self.durable = self.durable.max(Some(seq));
     }
 
-    /// Blocks were cut off; one of them may have carried the newest certificate.
+    /// Handles a log truncation. A removed block may have carried the newest certificate, so it must be carried again.
     pub(super) fn truncated(&mut self) {
         self.carried = Height::ZERO;
     }
 
-    /// Another term has begun: nothing that was signed in an earlier one is of use.
+    /// Discards the signatures collected in earlier terms.
     pub(super) fn begin_term(&mut self) {
         self.signatures.clear();
         self.own = None;
@@ -90,29 +92,28 @@ impl Certifying {
 }
 
 impl Replica {
-    /// The height up to which this node has a certificate.
+    /// Returns the height of this node's newest certificate.
     #[must_use]
     pub fn certified(&self) -> Height {
         self.certifying.height()
     }
 
-    /// The engine may have this block signed; [`Self::sign`] does.
+    /// Schedules a block that the engine wants signed. [`Self::sign`] creates the signature.
     pub(super) fn sign_later(&mut self, block: BlockId, after: Option<PersistSeq>) {
         let appended = self.engine.block(block.height).and_then(ChainBlock::tip);
         let tip = appended.unwrap_or(self.chain.tip());
-        // Of a block that the store alone has, nothing more is signed after a start: the others do.
+        // After a restart, a block that is only in the store is not signed. The other voters sign it.
         if tip.id() == block && tip.membership().parameters.certificates {
             self.certifying.wanted = Some((Arc::clone(tip), after));
         }
     }
 
-    /// The newest certificate.
     pub(super) const fn newest_certificate(&self) -> Option<&Certificate> {
         self.certifying.newest.as_ref()
     }
 
-    /// Makes the signature that was asked for. Call it when everything that [`Self::flow`] gave is under way: the disk
-    /// syncs meanwhile, and nobody waits for the signature.
+    /// Creates the commit signature that the engine requested, if any. Call it after starting the actions from
+    /// [`Self::advance`], so that signing overlaps with the fsync and delays nothing.
     pub fn sign(&mut self, out: &mut Vec<Action>) {
         let Some((tip, after)) = self.certifying.wanted.take() else {
             return;
@@ -143,7 +144,7 @@ impl Replica {
         }
     }
 
-    /// At a leader: the own signature counts once the own disk has what it speaks of.
+    /// On the leader: counts its own signatures once the signed block is locally durable.
     pub(super) fn count_own_signature(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         let durable = self.certifying.durable.unwrap_or(PersistSeq(0));
         if let Some((_, own)) = self.certifying.own.take_if(|(after, _)| *after <= durable) {
@@ -152,11 +153,13 @@ impl Replica {
         }
     }
 
-    /// A voter's signature, verified: with those of a majority it makes a certificate.
+    /// On the leader: records a voter's verified signature, and creates a certificate once a quorum has signed the
+    /// block.
     pub(super) fn signature_received(&mut self, moment: &mut Moment<'_>, signed: Signed, out: &mut Vec<Action>) {
         let Signed { tip, entry } = signed;
         let block = tip.id();
-        // What another term's leader asked for comes too late. All blocks of the own term are this leader's own.
+        // A signature for a block of another term is stale. Every block of the current term was proposed by this
+        // leader.
         if self.role != Role::Leader || block.term != self.chain.tip().id().term || block.height <= self.certified() {
             return;
         }
@@ -172,7 +175,7 @@ impl Replica {
         match certificate::judge_unless(&certificate, tip.header(), &tip.membership().electorate(), true) {
             Ok(()) => self.certificate_stands(moment, &certificate, out),
             Err(CertificateFault::Quorum(QuorumFault::NoMajority { .. })) => {}
-            Err(fault) => tracing::error!(%block, %fault, "signatures that were verified make no certificate"),
+            Err(fault) => tracing::error!(%block, %fault, "verified signatures do not form a valid certificate"),
         }
     }
 
@@ -186,7 +189,7 @@ impl Replica {
         self.feed(moment, Input::Certified { height }, out);
     }
 
-    /// Tells a peer of the newest certificate: it may have missed it, or have lacked the block.
+    /// Sends a peer the newest certificate. The peer may have missed it, or may have lacked its block at the time.
     pub(super) fn tell_certificate(&self, to: Slot, session: SessionId, out: &mut Vec<Action>) {
         if let Some(newest) = self.certifying.newest.clone() {
             let certified = PeerFrame::Certified {
@@ -197,14 +200,15 @@ impl Replica {
         }
     }
 
-    /// A peer has a valid certificate: of a block of this chain, or of one that was refused here.
+    /// Handles a valid certificate from a peer. It is for a block of the local chain, or for one that this node
+    /// rejected.
     pub(super) fn certified_elsewhere(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
         if !self.certified_refused(certificate, out) {
             self.take_certificate(certificate, out);
         }
     }
 
-    /// A valid certificate: the newest one is kept, where its block is here.
+    /// Stores a valid certificate if it is the newest so far and its block is in the local chain.
     pub(super) fn take_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
         let (height, hash) = (certificate.height, certificate.hash);
         let block = BlockId {
@@ -212,7 +216,7 @@ impl Replica {
             term: certificate.view,
             hash,
         };
-        // One of a block that is yet to come is told again.
+        // A certificate for a block that has not arrived yet can be ignored, because peers resend it.
         if height > self.certified() && height <= self.chain.tip().id().height && self.has(block) {
             let own = self.engine.block(height).filter(|own| own.id() == block);
             self.certifying.header = own.and_then(|own| SignedHeader::of(own.block()));
@@ -221,8 +225,8 @@ impl Replica {
         }
     }
 
-    /// A majority has signed another block than the one that the store had. What is committed here cannot give way to
-    /// it; what is not can, and may have already, before the store has heard of it.
+    /// Handles a certificate that conflicts with a block in the store, and halts the node if that block is committed.
+    /// An uncommitted block may be replaced, and the engine may already have replaced it before the store was updated.
     pub(super) fn contradicted(&self, found: Box<Contradiction>, out: &mut Vec<Action>) {
         let height = found.held.height;
         let replaced = self
@@ -234,20 +238,20 @@ impl Replica {
         }
     }
 
-    /// Blocks were appended that carry this certificate last; it was judged with its block.
+    /// Handles the last certificate in newly appended blocks. It was verified together with its block.
     pub(super) fn certificate_carried(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
         self.certifying.carried = certificate.height.max(self.certifying.carried);
         self.take_certificate(certificate, out);
     }
 
-    /// The certificate that the next block carries: the newest, where no block does yet.
+    /// Returns the certificate for the next block: the newest one, unless a block already carries it.
     pub(super) fn certificate_to_carry(&self) -> Option<Certificate> {
         let newest = self.certifying.newest.as_ref();
         newest.filter(|newest| newest.height > self.certifying.carried).cloned()
     }
 
-    /// A leader proposes a block: has that one signed, where it is time. Like this a block that comes alone is
-    /// certified as soon as it is committed.
+    /// On the leader: requests signatures for the block being proposed, if a request is due. This way an isolated block
+    /// is certified as soon as it is committed.
     pub(super) fn certify_next(&mut self, now: Tick) {
         let certifying = &mut self.certifying;
         let patience = if certifying.under_way {
@@ -266,7 +270,7 @@ impl Replica {
         self.own_inputs.push_back(Input::Certify);
     }
 
-    /// A leader that proposes nothing has its last block signed.
+    /// On an idle leader: requests signatures for the tip, if it is not certified yet.
     pub(super) fn certify_last(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         if self.role == Role::Leader && self.chain.tip().id().height > self.certified() {
             self.certify_next(moment.now);

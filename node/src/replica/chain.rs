@@ -1,8 +1,7 @@
-//! Keeps the own chain as it ends at each height from the last committed one on: the next block is made on its tip, a
-//! truncation goes back to an earlier end, and a leader's chain meets this one at one of them.
+//! The local chain's tip at every height from the last committed block upwards. New blocks extend the last tip, a
+//! truncation returns to an earlier one, and a leader's chain matches the local chain at one of them.
 //!
-//! Invariant: the ends have one height after the other, the tip's the greatest; the last committed one is never
-//! forgotten.
+//! Invariants: the heights are consecutive. The tip of the last committed block is always retained.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,16 +14,16 @@ use quipu_ledger::rules::ChainTip;
 use super::Replica;
 use crate::chain_block::ChainBlock;
 
-/// The ends of the own chain.
+/// The chain tips from the last committed block to the last appended block.
 #[derive(Debug)]
 pub(super) struct Chain {
-    /// Ascending.
+    /// The tips below `tip`, in ascending order of height.
     below: VecDeque<Arc<ChainTip>>,
     tip: Arc<ChainTip>,
 }
 
 impl Chain {
-    /// Begins with the end of the committed chain.
+    /// Starts from the tip of the committed chain.
     pub(super) fn new(base: Arc<ChainTip>) -> Self {
         Self {
             below: VecDeque::new(),
@@ -36,12 +35,12 @@ impl Chain {
         &self.tip
     }
 
-    /// The chain up to the last committed block.
+    /// Returns the tip at the last committed block.
     pub(super) fn settled_end(&self) -> &Arc<ChainTip> {
         self.below.front().unwrap_or(&self.tip)
     }
 
-    /// The chain up to this block, where it stands in what is not settled.
+    /// Returns the tip at block `id`, if that block is in the local chain at or above the commit height.
     pub(super) fn at(&self, id: BlockId) -> Option<&Arc<ChainTip>> {
         let first = self.settled_end().header().height;
         let place = usize::try_from(id.height.get().checked_sub(first.get())?).ok()?;
@@ -54,7 +53,7 @@ impl Chain {
         self.below.push_back(below);
     }
 
-    /// The blocks from `from` on are gone.
+    /// Removes the tips at height `from` and above.
     pub(super) fn truncated(&mut self, from: Height) {
         while self.tip.header().height >= from
             && let Some(below) = self.below.pop_back()
@@ -63,7 +62,7 @@ impl Chain {
         }
     }
 
-    /// What is committed at `height` is never cut.
+    /// Discards the tips below the commit height `height`. Committed blocks are never truncated.
     pub(super) fn settled(&mut self, height: Height) {
         while self.below.front().is_some_and(|end| end.header().height < height) {
             self.below.pop_front();
@@ -72,7 +71,8 @@ impl Chain {
 }
 
 impl Replica {
-    /// Moves the chain along with what the engine appends; answers with the last certificate in that.
+    /// Applies the engine's appends and truncations to the replica's state. Returns the last certificate in the
+    /// appended blocks.
     pub(super) fn note_operations(&mut self, operations: &[LogOperation<ChainBlock>]) -> Option<Certificate> {
         let mut certificate = None;
         for operation in operations {

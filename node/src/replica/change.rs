@@ -1,8 +1,10 @@
-//! Keeps a replica's part in changes of membership: as leader, a request becomes the next block where it may, and what
-//! was asked for follows once that block is certified; everywhere, who takes part now is told.
+//! Membership changes. The leader turns a valid request into a joint membership block, and proposes the final
+//! membership once that block is certified. Every node publishes the resulting memberships.
 //!
-//! Invariants: whoever asks twice gets one change; a leader begins none after which those who answer now could not
-//! decide. Which membership block may stand where is the engine's to say, and who may ask for it the ledger's.
+//! Invariants: repeating a request does not start a second change. A leader starts a change only if the currently
+//! responsive nodes form a quorum in both the old and the new membership.
+//!
+//! The engine decides when a membership block may be proposed, and the ledger decides who may request one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +23,7 @@ use crate::limits::PROMOTION_MS;
 use crate::members::Standing;
 
 impl Replica {
-    /// Somebody brings a request. Answers with the block that begins the change.
+    /// Starts the requested membership change. Returns the height of its joint membership block.
     pub(super) fn begin_change(
         &mut self,
         moment: &mut Moment<'_>,
@@ -64,7 +66,8 @@ impl Replica {
         Ok(height)
     }
 
-    /// A leader ends the change under way, whoever began it, as soon as that is certified.
+    /// On the leader: completes the change in progress as soon as its joint block is certified, even if another leader
+    /// started it.
     pub(super) fn end_change(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         let may = |engine: &super::BoxedEngine| {
             let proposal = engine.proposal();
@@ -82,7 +85,7 @@ impl Replica {
         }
     }
 
-    /// Tells who takes part, where that has changed.
+    /// Publishes the committed and the uncommitted membership, if either has changed.
     pub(super) fn tell_members(&mut self, out: &mut Vec<Action>) {
         let (committed, tip) = (self.chain.settled_end(), self.chain.tip());
         let standing = (committed.membership_height(), tip.membership_height());
@@ -100,7 +103,7 @@ impl Replica {
     }
 }
 
-/// Who answers a leader now.
+/// The leader's view of which nodes are responsive.
 struct Answering<'a> {
     own: Slot,
     peers: &'a BTreeMap<Slot, PeerStatus>,
@@ -108,7 +111,7 @@ struct Answering<'a> {
 }
 
 impl Answering<'_> {
-    /// Whether those who answer could decide by both memberships, and whether who is to vote has kept up.
+    /// Checks that every new voter has caught up, and that the responsive voters form a majority in both memberships.
     fn can_decide(&self, now: &Membership, asked: &Membership) -> Result<(), ChangeRefusal> {
         let votes = |slot: Slot| now.voters().any(|voter| voter.slot == slot);
         if let Some(behind) = asked

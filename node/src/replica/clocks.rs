@@ -1,8 +1,8 @@
-//! Decides what time it is, from this node's wall clock, its monotonic clock and the other voters' clocks.
+//! Estimation of the current time from this node's wall clock, its monotonic clock and the other voters' clocks.
 //!
-//! Block time never goes back, so one block from a clock that is ahead moves the chain's time for good. The wall clock
-//! is therefore not used for a while after it jumps forward, nor while it is ahead of the other voters' clocks. See
-//! `docs/consensus.md`, "Block time".
+//! Block time never decreases, so one block from a clock that is ahead moves the chain's time permanently. The wall
+//! clock is therefore not used for a while after it jumps forward, nor while it is ahead of the other voters' clocks.
+//! See `docs/consensus.md`, "Block time".
 
 use std::collections::BTreeMap;
 
@@ -17,15 +17,17 @@ use crate::client_protocol::ClockStatus;
 const MAX_CLOCK_DEVIATION_MS: i64 = 2_500;
 /// How long a jump of the wall clock must last before it is accepted as a correction.
 const JUMP_HOLD_MS: u64 = 10_000;
-/// How long a leader's clock must be wrong before each attempt to hand over. A peer's report can be late.
+/// How long a leader's clock must be wrong before each attempt to transfer leadership. The delay allows for late
+/// reports from peers.
 const HANDOVER_AFTER_MS: u64 = 2_000;
 
-/// Every clock is kept as its offset from the monotonic clock, so a jump of one does not disturb the others.
+/// The local and peer clocks. Each is stored as its offset from the monotonic clock in milliseconds, so a jump of one
+/// does not disturb the others.
 #[derive(Debug, Default)]
 pub(super) struct Clocks {
-    /// The other voters that have a session with this node.
+    /// The clocks of the other voters that have a session with this node.
     peers: BTreeMap<Slot, i64>,
-    /// For each of them, the earlier of its clock and the own one, when the two last agreed during this session.
+    /// For each such voter, the earlier of its clock and the local clock when the two last agreed during this session.
     agreed: BTreeMap<Slot, i64>,
     /// The wall clock at the last [`Self::observe`].
     wall: i64,
@@ -35,12 +37,12 @@ pub(super) struct Clocks {
     jumped_at: Option<Tick>,
     /// The time of the last executed block.
     chain: i64,
-    /// Since when the own clock has been far from the median.
+    /// Since when the local clock has been far from the median.
     wrong_since: Option<Tick>,
 }
 
 impl Clocks {
-    /// Takes a reading of the own clocks. Call it before anything else that happens at that moment.
+    /// Records a reading of the local clocks. Call it at the start of every step.
     pub(super) fn observe(&mut self, now: Tick, wall: TimeMs, chain: TimeMs) {
         (self.wall, self.chain) = (offset(wall, now), offset(chain, now));
         let has_jumped = self.steady.is_some_and(|steady| differ(steady, self.wall));
@@ -66,7 +68,7 @@ impl Clocks {
         self.agreed.remove(&peer);
     }
 
-    /// The best estimate of the true time: the own clock, or the voters' median if the own clock is wrong.
+    /// The best estimate of the true time: the local clock, or the voters' median if the local clock is wrong.
     pub(super) fn estimate(&self, now: Tick) -> TimeMs {
         let (own, median) = (self.own(), self.median(self.own()));
         time(if differ(own, median) { median } else { own }, now)
@@ -77,19 +79,20 @@ impl Clocks {
         self.estimate(now).min(time(self.wall, now))
     }
 
-    /// The time for peers. It leaves out a recent jump, so clocks that jump together do not confirm each other.
+    /// The time to report to peers. It excludes a recent forward jump, so clocks that jump together do not confirm each
+    /// other.
     pub(super) fn to_report(&self, now: Tick) -> TimeMs {
         time(self.own(), now)
     }
 
-    /// Whether this node may campaign among that many voters. Its clock must be right, and enough voters to elect it
-    /// must have reported theirs: a node that has just started and heard nobody may be far off.
+    /// Whether this node may campaign in a cluster of `voters` voters. Its clock must be right, and enough voters to
+    /// elect it must have reported theirs, because a node that has just started and has no reports may be far off.
     pub(super) fn may_lead(&self, voters: usize) -> bool {
         let others = quorum::majority(voters).saturating_sub(1);
         self.peers.len() >= others && !self.status().wrong
     }
 
-    /// Whether a leader should try to hand over now, because its clock stays wrong. Call it at every tick.
+    /// Whether a leader should try to transfer leadership now, because its clock stays wrong. Call it at every tick.
     pub(super) fn hand_over_is_due(&mut self, now: Tick) -> bool {
         let is_wrong = differ(self.own(), self.median(self.own()));
         self.wrong_since = is_wrong.then(|| self.wrong_since.unwrap_or(now));
@@ -106,13 +109,15 @@ impl Clocks {
         }
     }
 
-    /// The own clock. During a jump it is the earlier reading, because a block that is too early does no lasting harm.
+    /// The local clock. During a jump it is the earlier reading, because a block time that is too early does no lasting
+    /// harm.
     fn own(&self) -> i64 {
         self.steady.map_or(self.wall, |steady| steady.min(self.wall))
     }
 
-    /// The median of the peers' clocks and `own`. Of two middle clocks it is the earlier, unless the later is nearer to
-    /// a time that is known: the last that was agreed with a peer or, if the earlier is behind it, the chain's.
+    /// The median of the peers' clocks and `own`. Of two middle values it is the earlier, unless the later is closer to
+    /// a reference time. The reference is the time last agreed with a peer or, failing that, the chain's time if the
+    /// earlier value is well behind it.
     fn median(&self, own: i64) -> i64 {
         let mut all: Vec<i64> = self.peers.values().copied().chain([own]).collect();
         all.sort_unstable();

@@ -1,4 +1,4 @@
-//! Keeps what a replica is told and what it asks for: the whole border between deciding and performing.
+//! The replica's interface: the events that it consumes and the actions that it produces.
 
 use std::sync::Arc;
 
@@ -24,97 +24,97 @@ use crate::divergence::Divergence;
 use crate::inspect::Signed;
 use crate::members::Standing;
 
-/// Names somebody who waits for an answer at this node.
+/// Identifies a client request that is waiting for a response at this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// Who brings a transaction.
+/// The source of a submitted transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "a variant's line says what its fields are")]
+#[expect(missing_docs, reason = "each variant's doc comment describes its fields")]
 pub enum Origin {
-    /// A client of this node, by the key of its connection; it waits for the answer.
+    /// A client of this node, identified by the key of its connection. It waits for a response under `ticket`.
     Client { key: PublicKey, ticket: Ticket },
-    /// A peer, for a client of its own.
+    /// A peer that forwarded the transaction for one of its own clients.
     Peer { slot: Slot, session: SessionId },
 }
 
-/// What happened.
+/// An input to the replica.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "a variant's line says what its fields are")]
+#[expect(missing_docs, reason = "each variant's doc comment describes its fields")]
 pub enum Event {
-    /// Time passed.
+    /// The periodic timer fired.
     Tick,
-    /// A peer can be reached.
+    /// A session with a peer was established.
     PeerUp { peer: Slot, session: SessionId },
-    /// A session ended.
+    /// A session with a peer ended.
     PeerDown { peer: Slot, session: SessionId },
-    /// A message whose signatures and chain rules were found good.
+    /// A Raft message whose signatures and blocks have been validated.
     Engine {
         from: Slot,
         session: SessionId,
         message: Message<ChainBlock>,
     },
-    /// A peer sent a block or a vote that no honest node makes.
+    /// A peer sent an invalid message that no honest node sends.
     Faulty { from: Slot },
-    /// A voter's signature for a certificate, verified.
+    /// A voter's verified signature for a commit certificate.
     Signed(Signed),
-    /// A certificate that was found valid.
+    /// A verified certificate from a peer.
     Certified(Certificate),
-    /// A valid certificate of another block than the one that the store had at its height.
+    /// A valid certificate for a block that conflicts with the stored block at the same height.
     Contradicted(Box<Contradiction>),
-    /// A transaction to order.
+    /// An admitted transaction to be ordered.
     Submit {
         origin: Origin,
         transaction: VerifiedTransaction,
     },
-    /// There was no room at this node's door for these, which a peer had forwarded.
+    /// This node's ingress queue had no capacity for these transactions, which the peer `slot` forwarded.
     NoRoom {
         slot: Slot,
         session: SessionId,
         transactions: Vec<TransactionId>,
     },
-    /// The leader had no room for these.
+    /// The leader had no capacity for these transactions, which this node forwarded.
     Busy {
         from: Slot,
         session: SessionId,
         transactions: Vec<TransactionId>,
         retry_after_ms: u64,
     },
-    /// Administrators ask for another membership.
+    /// Administrators request a membership change.
     Change {
         ticket: Ticket,
         request: Box<SignedRequest>,
     },
-    /// An operator wants another leader: this one, or any.
+    /// An operator requests a leadership transfer to the node `to`, or to any other voter if it is `None`.
     Transfer { to: Option<Slot> },
-    /// A client wants to read what is committed now.
+    /// A client requests a linearizable read.
     Read { ticket: Ticket },
-    /// A follower wants to.
+    /// A follower requests the height that a linearizable read must observe.
     ReadIndex {
         from: Slot,
         session: SessionId,
         number: u64,
     },
-    /// The leader's answer to this node's question.
+    /// The leader's response to this node's `ReadIndex` request.
     ReadHeight {
         from: Slot,
         session: SessionId,
         number: u64,
         height: Option<Height>,
     },
-    /// A peer's clock.
+    /// A peer's clock reading.
     Clock {
         from: Slot,
         session: SessionId,
         time: TimeMs,
     },
-    /// Somebody waits for the chain's time to reach `time`.
+    /// A client is waiting for block time to reach `time`.
     Expire { time: TimeMs },
-    /// The write is durable.
+    /// The log write `seq` has completed, and is durable if it required an fsync.
     Persisted { seq: PersistSeq },
-    /// The write failed.
+    /// The log write `seq` failed.
     PersistFailed { seq: PersistSeq },
-    /// Blocks from the store.
+    /// The blocks read from the store for an [`Action::Fetch`]. `previous` is the parent of the first.
     Loaded {
         fetch: FetchId,
         previous: BlockId,
@@ -122,38 +122,38 @@ pub enum Event {
     },
     /// A block was executed.
     Executed(ExecutedBlock),
-    /// The disk fell below its floor of free space, or has room again.
+    /// Free disk space fell below the configured minimum, or has recovered.
     Space { enough: bool },
-    /// The stored block at this height cannot be read; this is the hash that the chain has there.
+    /// The stored block at `height` cannot be read. `hash` is the hash that it must have.
     Damaged { height: Height, hash: Hash },
-    /// The node shall stop: hand over if it leads.
+    /// The node is shutting down. A leader transfers leadership first.
     Stop,
 }
 
-/// What the executor found.
+/// The result of executing a block.
 #[derive(Debug)]
 pub struct ExecutedBlock {
-    /// The block.
+    /// The id of the executed block.
     pub id: BlockId,
-    /// Its time.
+    /// The block's time.
     pub time: TimeMs,
-    /// The quadruple after it.
+    /// The execution commitment after this block.
     pub executed: Executed,
-    /// Results of its transactions.
+    /// The results of the block's transactions, in block order.
     pub results: Vec<TransactionResult>,
 }
 
-/// What to do.
+/// An output of the replica, which the event loop carries out.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "a variant's line says what its fields are")]
+#[expect(missing_docs, reason = "each variant's doc comment describes its fields")]
 pub enum Action {
-    /// Write to the log, in order.
+    /// Write to the log, in order, with an fsync if `sync` is set.
     Persist {
         seq: PersistSeq,
         operations: Vec<LogOperation<ChainBlock>>,
         sync: bool,
     },
-    /// Send an encoded frame once `after` is durable.
+    /// Send an encoded frame once the log write `after` is durable.
     Send {
         to: Slot,
         session: SessionId,
@@ -161,48 +161,52 @@ pub enum Action {
         frame: Bytes,
         after: Option<PersistSeq>,
     },
-    /// The leader's chain meets this one here: the inspector, that may have forgotten it, must judge what follows.
+    /// Tell the message validator that the leader's chain matches the local chain at this tip. The validator needs the
+    /// tip to validate the next blocks, and may have evicted it.
     Recall(Arc<ChainTip>),
-    /// Execute the block of this height; where it is not given it is in the store.
+    /// Execute the block at `height`. If `block` is `None`, read it from the store.
     Execute { height: Height, block: Option<Block> },
-    /// Read blocks from the store.
+    /// Read blocks from the store for a lagging peer.
     Fetch {
         fetch: FetchId,
         first: Height,
         last: Height,
         max_bytes: u64,
     },
-    /// The transaction was executed.
+    /// Respond with the result of an executed transaction.
     Answer { ticket: Ticket, receipt: Receipt },
-    /// It was executed before: look its first position up in the index.
+    /// The transaction was executed earlier. Respond with the result of its first execution, from the transaction
+    /// index.
     AnswerFromIndex { ticket: Ticket, id: TransactionId },
-    /// It will not be executed through this call.
+    /// Reject the submission. The transaction will not be executed as a result of this request.
     Reject { ticket: Ticket, rejection: Rejection },
-    /// What came of a request for a change: the block that begins it.
+    /// Respond to a membership change request with the height of the block that starts the change, or with an error.
     Changed {
         ticket: Ticket,
         outcome: Result<Height, ChangeRefusal>,
     },
-    /// Another membership is committed, or appended and not committed yet (`next`).
+    /// Publish the committed membership, and the appended but uncommitted one (`next`) if there is one.
     Members {
         committed: Standing,
         next: Option<Arc<Membership>>,
     },
-    /// The read may be answered from the executed state; `false` where that took too long.
+    /// Serve the read from the executed state. `confirmed` is `false` if the read timed out or too many reads were
+    /// pending.
     ReadNow { ticket: Ticket, confirmed: bool },
-    /// Keep this certificate, the newest; its block was appended before.
+    /// Store this certificate, which is the newest. Its block was appended earlier.
     Certify(Certificate),
-    /// Keep the evidence.
+    /// Report that the engine saw two different blocks with the same height and term.
     Evidence(Evidence),
-    /// Keep the evidence and stop the process: a majority has signed another block than the one that is committed here.
+    /// Save the evidence and halt: a quorum has certified a block that conflicts with a locally committed one.
     Contradicted(Box<Contradiction>),
-    /// Say that the leader named another result of execution than was found here, with this header; the engine knows.
+    /// Report that the leader's header `said` contains a different execution commitment than this node computed. The
+    /// replica informs the engine itself.
     Distrusted {
         leader: Slot,
         said: Option<Box<SignedHeader>>,
     },
-    /// Keep the evidence and stop the process: a majority has certified another result than was found here.
+    /// Save the evidence and halt: a quorum has certified a different execution result than this node computed.
     Diverged(Box<Divergence>),
-    /// Stop the process: something is broken.
+    /// Halt the node because of an unrecoverable error.
     Halt(String),
 }

@@ -1,7 +1,6 @@
-//! Keeps what goes to the executor and what comes back from it.
+//! Dispatch of committed blocks to the executor, and handling of the results.
 //!
-//! Invariants: only what is committed, and durable here, is executed, one block after the other. Leaves what follows
-//! from it for clients to `answer`, and who else has executed it to `agreement`.
+//! Invariant: a block is executed only when it is committed and durable on this node, and blocks are executed in order.
 
 use quipu_consensus::engine::Role;
 use quipu_consensus::input::Input;
@@ -12,7 +11,8 @@ use crate::chain_block::configuration;
 use crate::limits::EXECUTION_QUEUE_BLOCKS;
 
 impl Replica {
-    /// Executes what is committed and durable here, a bounded number of blocks ahead.
+    /// Dispatches the blocks that are committed and locally durable, up to [`EXECUTION_QUEUE_BLOCKS`] ahead of
+    /// execution.
     pub(super) fn dispatch_execution(&mut self, out: &mut Vec<Action>) {
         let durable = self.engine.status().durable.height;
         let queue_end = self.agreement.executed().plus(EXECUTION_QUEUE_BLOCKS);
@@ -29,11 +29,7 @@ impl Replica {
 
     pub(super) fn executed_block(&mut self, moment: &mut Moment<'_>, block: &ExecutedBlock, out: &mut Vec<Action>) {
         let height = block.id.height;
-        assert_eq!(
-            height,
-            self.agreement.executed().next(),
-            "blocks are executed one after the other"
-        );
+        assert_eq!(height, self.agreement.executed().next(), "blocks are executed in order");
         assert!(height <= self.committed.height, "only committed blocks are executed");
         self.agreement.executed_here(block.executed);
         self.executed_time = block.time;

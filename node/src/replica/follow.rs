@@ -1,9 +1,10 @@
-//! Keeps the gate before the engine: of an append only the prefix that needs nothing more passes, the rest is held
-//! until this node has executed what the next block names (see `docs/consensus.md`, "Execution commitments").
+//! The follower's check of execution commitments. Only the prefix of an append whose commitments this node has already
+//! computed is passed to the engine. The rest is deferred until local execution catches up (see `docs/consensus.md`,
+//! "Execution commitments").
 //!
-//! Invariant: nothing that the engine takes names a quadruple that this node has not found itself or inherited from the
-//! block's parent. What is held follows on the engine's chain; the engine still hears an empty contact there, so the
-//! leader counts as alive meanwhile.
+//! Invariants: every block that the engine accepts has an execution commitment that this node computed itself, or that
+//! equals its parent's. Deferred appends extend the engine's chain. While they wait, the engine still receives
+//! heartbeats at that position, so it considers the leader alive.
 
 use std::collections::VecDeque;
 
@@ -18,7 +19,7 @@ use super::{Action, Moment, Replica};
 use crate::chain_block::{ChainBlock, clip, take_blocks, with_blocks};
 use crate::limits::HELD_BYTES;
 
-/// Appends of one session that wait for execution, in order.
+/// The appends from one session that wait for local execution, in arrival order.
 #[derive(Debug, Default)]
 pub(super) struct Held {
     from: Option<(Slot, SessionId)>,
@@ -37,14 +38,14 @@ impl Held {
         }
     }
 
-    /// The last block that passed, where something that this leader sent in `term` waits behind it. Of another term it
-    /// says nothing: who was deposed and leads again may have cut that block.
+    /// Returns the last block passed to the engine, if appends from this session and `term` are deferred behind it.
+    /// Appends from another term do not count: a leader that was deposed and re-elected may have truncated that block.
     fn waits_at(&self, from: Slot, session: SessionId, term: Term) -> Option<BlockId> {
         let sent = |first: &&Append<ChainBlock>| self.from == Some((from, session)) && first.term == term;
         self.queue.front().filter(sent).map(|first| first.previous)
     }
 
-    /// Keeps an append behind the others; one for which there is no room is dropped, the leader sends it again.
+    /// Queues an append. If it would exceed [`MAX_DEFERRED_BYTES`] it is dropped, and the leader resends it.
     fn push(&mut self, from: Slot, session: SessionId, append: Append<ChainBlock>) {
         if self.from != Some((from, session)) {
             self.clear();
@@ -74,14 +75,14 @@ fn size(append: &Append<ChainBlock>) -> u64 {
     append.blocks.iter().map(ChainBlock::size).sum()
 }
 
-/// Whether a block may pass.
+/// Whether a block may be passed to the engine.
 enum Verdict {
     Pass,
-    /// This node must first execute what the block names.
+    /// This node has not yet executed the height that the block's execution commitment refers to.
     Wait,
-    /// The block's time is too far ahead: not taken now, the leader sends it again.
+    /// The block's time is too far in the future. It is dropped, and the leader resends it.
     Early,
-    /// This node found another quadruple there.
+    /// The block's execution commitment differs from the one this node computed.
     Differs,
 }
 
@@ -97,8 +98,7 @@ impl Replica {
         if append.blocks.is_empty() {
             append = self.meet(append, out);
         }
-        // What the leader sends now follows on what is held, so to the engine it is a contact at the place where that
-        // waits.
+        // This append extends the deferred ones, so the engine sees only a heartbeat at the point where they wait.
         if let Some(waits_at) = self.held.waits_at(from, session, append.term) {
             let contact = contact(&append, waits_at);
             if !append.blocks.is_empty() {
@@ -112,9 +112,9 @@ impl Replica {
         }
     }
 
-    /// An append without blocks, or without any that the inspector could judge: it may have forgotten, over others,
-    /// where the two chains meet, and is told, so that it can judge what the leader sends next. Every leader has what
-    /// is committed, so below that they meet at its end.
+    /// Handles an append that has no blocks, or none that the validator could validate. The validator may have evicted
+    /// the block at which the two chains match, so it is sent that tip to validate the leader's next append. Every
+    /// leader has all committed blocks, so a match point below the commit height is raised to it.
     fn meet(&self, mut append: Append<ChainBlock>, out: &mut Vec<Action>) -> Append<ChainBlock> {
         if append.previous.height < self.committed.height && append.term == self.engine.status().term {
             append.previous = self.committed;
@@ -125,7 +125,7 @@ impl Replica {
         append
     }
 
-    /// Execution went on: what was held may pass now.
+    /// Retries the deferred appends after execution has advanced.
     pub(super) fn retry_held(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         while let Some((from, session, append)) = self.held.pop() {
             let parent = self.executed_of(append.previous);
@@ -138,7 +138,7 @@ impl Replica {
                     self.held.put_back(append);
                     return;
                 }
-                // What came before it was lost on the way: it would wait for ever, and everything behind it.
+                // The preceding blocks were lost. Drop this append, or it would block the queue forever.
                 continue;
             }
             if let Some(rest) = self.pass_prefix(moment, from, session, append, out) {
@@ -150,7 +150,7 @@ impl Replica {
         }
     }
 
-    /// Gives the engine the prefix that may pass; answers with the rest where it must wait.
+    /// Passes the acceptable prefix of `append` to the engine. Returns the rest if it must be deferred.
     fn pass_prefix(
         &mut self,
         moment: &mut Moment<'_>,
@@ -160,7 +160,8 @@ impl Replica {
         out: &mut Vec<Action>,
     ) -> Option<Append<ChainBlock>> {
         if append.term < self.engine.status().term {
-            // Who led once may lawfully name what is long past here, and the engine takes no blocks from it.
+            // A stale leader may legitimately send commitments that this node has long discarded. The engine accepts no
+            // blocks from it anyway.
             self.receive(moment, from, session, append, out);
             return None;
         }
@@ -191,7 +192,7 @@ impl Replica {
         self.follow_refused(&rest, out);
         match stopped_by {
             Verdict::Pass | Verdict::Early => None,
-            // What cannot follow here yet would wait for ever, and everything that the leader sends behind it.
+            // Defer only blocks that extend the engine's chain. Others would block the queue forever.
             Verdict::Wait => (self.leader == Some(from) && self.has(last)).then(|| Append {
                 previous: last,
                 blocks: rest,
@@ -216,10 +217,10 @@ impl Replica {
     ) -> Verdict {
         let header = block.block().header();
         if header.height <= self.committed.height {
-            return Verdict::Pass; // known here; the engine compares its hash
+            return Verdict::Pass; // already committed; the engine compares its hash
         }
         if header.height > append.commit.height && self.is_from_the_future(moment, header) {
-            tracing::warn!(height = %header.height, time = %header.time, "a block is too far ahead of the clock");
+            tracing::warn!(height = %header.height, time = %header.time, "block time is too far ahead of this node's clock; ignoring the block for now");
             return Verdict::Early;
         }
         if parent == Some(header.executed) {
@@ -229,18 +230,19 @@ impl Replica {
             Some(own) if *own == header.executed => Verdict::Pass,
             Some(_) => Verdict::Differs,
             None if header.executed.height > self.agreement.executed() => Verdict::Wait,
-            // Older than anything that a block above the commit can lawfully name.
+            // The commitment is older than any that a valid block above the commit height can contain.
             None => Verdict::Differs,
         }
     }
 
-    /// Whether the engine's chain holds that block, as far as is at hand: what is committed every leader has.
+    /// Returns whether the engine's chain contains the block. A block at or below the commit height is assumed to
+    /// match, because every leader has the committed blocks.
     pub(super) fn has(&self, id: BlockId) -> bool {
         id.height <= self.committed.height || self.chain.at(id).is_some()
     }
 
-    /// The quadruple in the header of a block of this chain; none where it is not at hand (the rule then asks for an
-    /// own quadruple, which is stricter).
+    /// Returns the execution commitment in the header of a local block, or `None` if that header is not in memory. The
+    /// caller then requires a locally computed commitment, which is stricter.
     fn executed_of(&self, id: BlockId) -> Option<Executed> {
         Some(self.chain.at(id)?.header().executed)
     }
@@ -265,7 +267,7 @@ impl Replica {
     }
 }
 
-/// The append without its blocks, on a block that the engine has: says that the leader is there, and no more.
+/// Returns `append` as a heartbeat: without blocks, and positioned at `previous`, which the engine already has.
 fn contact(append: &Append<ChainBlock>, previous: BlockId) -> Append<ChainBlock> {
     Append {
         previous,

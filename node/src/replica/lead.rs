@@ -1,8 +1,9 @@
-//! Keeps what a leader does: its opening block, cutting blocks from the pool, naming what was executed.
+//! Block building on the leader: the opening block (the first block of a term, which carries the votes), transaction
+//! blocks from the mempool, and the choice of execution commitment.
 //!
-//! A block is cut as soon as the log writer is idle and execution keeps up, or when a full one waits; no timer delays
-//! it, one only ends the wait for execution. An empty block is cut only to name an executed height with transactions,
-//! or to let the time reach an expiry that somebody waits for.
+//! A block is built as soon as the log writer is idle and execution keeps up, or when a full block is waiting. There is
+//! no batching delay; a timer only limits the wait for execution. An empty block is built only to commit to the results
+//! of earlier transactions, or to advance block time to an expiry that a client is waiting for.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::sync::Arc;
@@ -25,26 +26,27 @@ use crate::limits::{
     UNEXECUTED_BLOCKS,
 };
 
-/// Clients can ask for an empty block, to settle an expiry or to get a fresh proof. They get at most one in this time.
+/// The minimum interval between empty blocks that clients request, to settle an expiry or to get a fresh proof.
 const REQUESTED_BLOCK_INTERVAL_MS: u64 = 1_000;
 
-/// What only a leader needs.
+/// The state that a leader needs to build blocks.
 #[derive(Debug)]
 pub(super) struct Leading {
-    /// Transactions in blocks that are not executed here yet.
+    /// The transactions in blocks that this node has appended but not yet executed.
     in_chain: HashSet<TransactionId>,
-    /// Lately executed ones, oldest first: a transaction that is sent again just then needs no second place.
+    /// Recently executed transactions, so that a late resubmission is not put in a second block. `executed_order` lists
+    /// them oldest first.
     executed: HashSet<TransactionId>,
     executed_order: VecDeque<TransactionId>,
-    /// Greatest height of a block with transactions.
+    /// The height of the last block with transactions.
     last_transactions: Height,
-    /// Earliest expiry that somebody waits for.
+    /// The earliest expiry that a client is waiting for.
     expiry: Option<TimeMs>,
-    /// When a block last reached an expiry that was waited for.
+    /// When a block last reached an awaited expiry.
     expiry_served_at: Option<Tick>,
-    /// When the last block was cut.
+    /// When the last block was built.
     cut_at: Tick,
-    /// Peers whose clients wait for what the next block brings.
+    /// The peers whose clients are waiting for transactions in the next block.
     awaiting: BTreeSet<Slot>,
 }
 
@@ -77,14 +79,15 @@ impl Leading {
         self.last_transactions = height;
     }
 
-    /// A peer brings what its clients wait for.
+    /// Records that `peer` has forwarded a transaction, so its clients are waiting for the next block.
     pub(super) fn note_awaiting(&mut self, peer: Slot) {
         self.awaiting.insert(peer);
     }
 
-    /// Somebody waits for a block of that time, where the chain had reached `reached`.
+    /// Records that a client is waiting for block time to reach `expiry`. `reached` is the time of the tip.
     ///
-    /// A late question about a time that is past must not stay: no block would answer it, and it would hide later ones.
+    /// A late request for a time that was already reached is ignored: no block would clear it, and it would hide later
+    /// requests.
     pub(super) fn wait_for(&mut self, expiry: TimeMs, reached: TimeMs) {
         if expiry <= reached {
             return;
@@ -111,19 +114,20 @@ impl Leading {
         }
     }
 
-    /// Whether it stands in the chain already, as far as is known without the index.
+    /// Returns whether the transaction is already in the chain, as far as is known without the transaction index.
     pub(super) fn in_chain(&self, id: &TransactionId) -> bool {
         self.in_chain.contains(id) || self.executed.contains(id)
     }
 
-    /// Whether this node executed it lately.
+    /// Returns whether this node executed the transaction recently.
     pub(super) fn lately_executed(&self, id: &TransactionId) -> bool {
         self.executed.contains(id)
     }
 }
 
 impl Replica {
-    /// Proposes the opening block that carries the votes, this node's own among them, where this node may add blocks.
+    /// Proposes the opening block, which carries the votes that elected this node, including its own. Does nothing if
+    /// this node may not add blocks.
     pub(super) fn begin_to_lead(
         &mut self,
         moment: &Moment<'_>,
@@ -131,10 +135,11 @@ impl Replica {
         out: &mut Vec<Action>,
     ) {
         let Some(proposal) = self.engine.proposal() else {
-            // One that its own chain leaves out brings the others the last blocks, adds none, and hands over (M-7).
+            // A leader that is no longer a voter in its own chain only replicates its existing blocks and then
+            // transfers leadership (M-7 in `docs/consensus.md`).
             if configuration(self.chain.tip().membership()).votes(self.slot) {
                 out.push(Action::Halt(
-                    "the engine elected this node and has no place for a block".to_owned(),
+                    "this node was elected leader, but the engine does not allow it to propose a block".to_owned(),
                 ));
             }
             return;
@@ -159,12 +164,12 @@ impl Replica {
         self.remember_chain();
         self.leading.cut_at = moment.now;
         self.certifying.begin_term();
-        // It commits what earlier terms have left.
+        // The opening block commits the blocks of earlier terms, which any peer's clients may be waiting for.
         self.leading.awaiting.extend(self.sessions.keys());
         self.propose(moment, Items::Votes(entries), out);
     }
 
-    /// What is appended here but not executed, so that nothing of it is proposed again.
+    /// Collects the ids of the appended but unexecuted transactions, so that they are not proposed again.
     fn remember_chain(&mut self) {
         self.leading.in_chain.clear();
         let mut height = self.agreement.executed().next();
@@ -178,7 +183,7 @@ impl Replica {
         }
     }
 
-    /// Fills a granted vote with this node's signatures, as it leaves.
+    /// Adds this node's signatures to an outgoing granted vote. Other messages are returned unchanged.
     pub(super) fn sign_vote(&self, candidate: Slot, message: Message<ChainBlock>) -> Message<ChainBlock> {
         match message {
             Message::VoteAnswer(mut answer) if answer.granted => {
@@ -198,7 +203,7 @@ impl Replica {
         }
     }
 
-    /// Cuts as many blocks as may be cut now.
+    /// Builds and proposes as many blocks as are due.
     pub(super) fn cut_blocks(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         while self.role == Role::Leader && !self.stopping {
             let Some(proposal) = self.engine.proposal() else { return };
@@ -231,8 +236,9 @@ impl Replica {
         }
     }
 
-    /// A full block never waits; others wait for disk and execution. A small one also waits for the blocks that are on
-    /// their way: each costs every node the same whatever is in it, and what comes meanwhile goes along.
+    /// Returns whether a block is due. A full block never waits. Others wait for the disk and for execution. A small
+    /// block also waits until earlier blocks are committed, because every block has a fixed cost on every node, and
+    /// transactions that arrive in the meantime can join it.
     fn ready_to_cut(&self, moment: &Moment<'_>) -> bool {
         if self.pool.is_empty() {
             return self.empty_block_is_due(moment);
@@ -243,8 +249,9 @@ impl Replica {
         bytes >= BLOCK_CUT_BYTES || (self.unsynced == 0 && in_time && !self.execution_has_enough(moment))
     }
 
-    /// Another block would only wait for execution. Cut all the same, blocks crumble: the answers of one bring the next
-    /// transactions, which are split again and never joined, and the cost of each slows what is slowest already.
+    /// Returns whether execution is so far behind that another block would only queue for it. Proposing anyway would
+    /// fragment the load: each small block's responses trigger the next small block, and the per-block cost slows
+    /// execution further.
     fn execution_has_enough(&self, moment: &Moment<'_>) -> bool {
         let waited = moment.now.0.saturating_sub(self.leading.cut_at.0);
         self.committed.height.since(self.agreement.executed()) >= UNEXECUTED_BLOCKS && waited < EXECUTION_WAIT_MS
@@ -263,7 +270,8 @@ impl Replica {
         idle && unnamed && self.name_executed().height >= self.leading.last_transactions
     }
 
-    /// The quadruple for the next block: what a majority with this node agrees on, or the parent's byte for byte.
+    /// Returns the execution commitment for the next block: the highest that this node and a quorum agree on, or the
+    /// parent's if there is no newer one.
     fn name_executed(&self) -> Executed {
         let parent = self.chain.tip().header().executed;
         self.agreement
@@ -273,15 +281,15 @@ impl Replica {
             .unwrap_or(parent)
     }
 
-    /// Makes the next block and gives it to the engine.
+    /// Builds the next block and queues it for the engine.
     pub(super) fn propose(&mut self, moment: &Moment<'_>, items: Items, out: &mut Vec<Action>) {
         match self.make_block(moment, self.engine.status().term, items) {
             Ok(block) => self.give(moment, block),
-            Err(error) => out.push(Action::Halt(format!("a block made here is not valid: {error}"))),
+            Err(error) => out.push(Action::Halt(format!("this node built an invalid block: {error}"))),
         }
     }
 
-    /// Gives the next block to the engine, with the next input.
+    /// Queues a block as a proposal for the engine. It takes effect when the engine's inputs are next drained.
     pub(super) fn give(&mut self, moment: &Moment<'_>, block: ChainBlock) {
         self.certify_next(moment.now);
         let awaited_by = self.leading.awaiting.clone();
@@ -308,7 +316,7 @@ impl Replica {
     }
 }
 
-/// The entries of a vote as they travel, where they are well-formed.
+/// Decodes the signature entries of a vote. Returns `None` if they are malformed or too many.
 #[must_use]
 pub(crate) fn vote_entries(signature: &VoteSignature) -> Option<Vec<SignatureEntry>> {
     let entries: Vec<SignatureEntry> = quipu_ledger::codec::decode(&signature.0, VoteSignature::MAX_BYTES).ok()?;

@@ -1,7 +1,8 @@
-//! Keeps the reads that must see every acknowledged write: confirmed by the leader (ReadIndex), answered once this node
-//! has executed the height that the leader named.
+//! Linearizable reads (ReadIndex). The leader confirms its leadership and returns a height, and the read is served once
+//! this node has executed that height.
 //!
-//! Invariant: a read is answered as confirmed only from a state at or above its height; nobody waits for ever.
+//! Invariants: a confirmed read is served only from a state at or above its height. Every read is eventually confirmed
+//! or times out.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +14,10 @@ use super::{Action, Moment, Replica, Ticket, frame};
 use crate::limits::{READ_WAIT_MS, WAITING_READS};
 use crate::peer_protocol::PeerFrame;
 
-/// A question to the leader that is open for so long may be lost, ms: another one follows.
+/// How long to wait for the response to a `ReadIndex` request before sending another, in milliseconds.
 const ASK_AGAIN_MS: u64 = 200;
 
-/// For whom the engine confirms a read.
+/// The client or peer for which the engine is confirming a read.
 #[derive(Clone, Copy, Debug)]
 enum Asker {
     Client(Ticket),
@@ -27,10 +28,10 @@ enum Asker {
     },
 }
 
-/// A client's read, and when it came.
+/// A client's read, and its arrival time.
 type Reader = (Ticket, Tick);
 
-/// To the leader, for all the reads that had come by then.
+/// A `ReadIndex` request to the leader, on behalf of the reads that arrived before it was sent.
 #[derive(Debug)]
 struct Question {
     leader: (Slot, SessionId),
@@ -38,17 +39,18 @@ struct Question {
     readers: Vec<Reader>,
 }
 
-/// Reads under way.
+/// The linearizable reads in progress.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     next: u64,
-    /// At the engine, by engine ticket.
+    /// Reads that the local engine is confirming, by engine ticket.
     confirming: BTreeMap<u64, (Asker, Tick)>,
-    /// For the next question.
+    /// Reads that wait for the next `ReadIndex` request.
     waiting: Vec<Reader>,
-    /// Open questions; whatever answers one also answers those before it.
+    /// Outstanding requests by number. A response to one also answers all earlier ones.
     asked: BTreeMap<u64, Question>,
-    /// Confirmed, waiting for execution of that height; by a number, for there may be many of one height.
+    /// Confirmed reads that wait for their height to be executed. The number in the key distinguishes reads of the same
+    /// height.
     confirmed: BTreeMap<(Height, u64), Reader>,
 }
 
@@ -80,8 +82,8 @@ impl Replica {
         self.confirm_reads(moment, out);
     }
 
-    /// Has the reads that wait confirmed: here, where this node leads. Otherwise it asks the leader, once for all of
-    /// them; those that come meanwhile share the next question.
+    /// Starts confirming the waiting reads. A leader uses its own engine. A follower sends one `ReadIndex` request for
+    /// all of them, and reads that arrive in the meantime share the next request.
     fn confirm_reads(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         if self.role == Role::Leader {
             let asked = std::mem::take(&mut self.reads.asked);
@@ -134,7 +136,7 @@ impl Replica {
         self.confirm_here(moment, asker, moment.now, out);
     }
 
-    /// The engine confirmed a read, or lost it.
+    /// Handles the engine's result for a read: its height, or `None` if leadership could not be confirmed.
     pub(super) fn read_ready(&mut self, ticket: ReadTicket, height: Option<Height>, out: &mut Vec<Action>) {
         let Some((asker, since)) = self.reads.confirming.remove(&ticket.0) else {
             return;
@@ -147,7 +149,7 @@ impl Replica {
         }
     }
 
-    /// The leader answered a question of this node.
+    /// Handles the leader's response to a `ReadIndex` request.
     pub(super) fn read_height(
         &mut self,
         moment: &mut Moment<'_>,
@@ -163,7 +165,7 @@ impl Replica {
         for reader in answered.into_values().flat_map(|question| question.readers) {
             self.settle(reader, height, out);
         }
-        // One that could not tell is asked again with the next tick.
+        // If the leader could not confirm the reads, retry at the next tick instead of immediately.
         if height.is_some() {
             self.confirm_reads(moment, out);
         }
@@ -183,7 +185,7 @@ impl Replica {
         }
     }
 
-    /// This node has executed `height`.
+    /// Releases the confirmed reads that were waiting for `height` to be executed.
     pub(super) fn reads_executed(&mut self, height: Height, out: &mut Vec<Action>) {
         let later = self.reads.confirmed.split_off(&(height.next(), 0));
         let due = std::mem::replace(&mut self.reads.confirmed, later);
@@ -193,8 +195,8 @@ impl Replica {
         }));
     }
 
-    /// Gives up on those that waited too long, be it for a node that is behind or waits for a damaged block; asks again
-    /// for the others where that may help.
+    /// Fails the reads that have timed out, including confirmed ones that wait for lagging execution or a block repair.
+    /// Retries the others if a retry is due.
     pub(super) fn expire_reads(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         let now = moment.now.0;
         let patience = READ_WAIT_MS.max(self.timing.election_ms.saturating_mul(2));

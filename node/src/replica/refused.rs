@@ -1,7 +1,7 @@
-//! Keeps the blocks that this node refuses for the result of execution that they name, in the order of their chain.
+//! Tracking of blocks that this node rejected because their execution commitment differs from its own.
 //!
-//! Invariant: the first names another quadruple than this node has found, and each follows on the one before. Any
-//! leader may be wrong there; where a majority has signed one of them, this node is, and must stop.
+//! Invariant: the first tracked block has the mismatching commitment, and each later one extends the one before. A
+//! single leader may simply be wrong. But if a quorum certifies one of these blocks, this node is wrong and must halt.
 
 use quipu_consensus::block::Block as _;
 use quipu_crypto::hash::Hash;
@@ -14,12 +14,12 @@ use crate::chain_block::ChainBlock;
 use crate::divergence::Divergence;
 use crate::limits::REMEMBERED_BLOCKS;
 
-/// See the module.
+/// A branch of rejected blocks, starting with one whose execution commitment differs from the local one.
 #[derive(Debug)]
 pub(super) struct Refused {
-    /// What this node has found.
+    /// The execution commitment that this node computed.
     found: Executed,
-    /// The refused blocks, at least one and at most as many as the inspector remembers.
+    /// The rejected headers in chain order: at least one, and at most as many as the message validator caches.
     headers: Vec<(Hash, Header)>,
 }
 
@@ -42,14 +42,15 @@ impl Refused {
         self.headers.last().is_some_and(|(last, _)| *last == previous)
     }
 
-    /// The leader sends on, until its window is full.
+    /// Adds `block` if it extends the branch. The leader keeps sending blocks until its window is full.
     fn follow(&mut self, block: &ChainBlock) {
         if self.is_followed_by(block) && self.headers.len() < REMEMBERED_BLOCKS {
             self.headers.push((block.id().hash, block.block().header().clone()));
         }
     }
 
-    /// What shows this node to be wrong, if that certificate, which is valid, does.
+    /// Returns the proof that this node has diverged, if `certificate` is for a block of the branch. The certificate
+    /// must already be verified.
     fn diverges(&self, certificate: &Certificate) -> Option<Divergence> {
         let certified = self.headers.iter().position(|(hash, _)| *hash == certificate.hash)?;
         let mut branch = self.headers.iter().take(certified.saturating_add(1));
@@ -64,7 +65,8 @@ impl Refused {
 }
 
 impl Replica {
-    /// The first of `blocks` names another quadruple than this node has found, if it still knows that one.
+    /// Tracks `blocks`, the first of which has a mismatching execution commitment. Does nothing if they start a new
+    /// branch and the local commitment for that height is no longer retained.
     pub(super) fn refuse_from(&mut self, blocks: &[ChainBlock]) {
         let Some(first) = blocks.first() else { return };
         let goes_on = |refused: &Refused| refused.holds(first.id().hash) || refused.is_followed_by(first);
@@ -74,15 +76,15 @@ impl Replica {
             };
             self.refused = Some(Refused::of(*found, first));
         }
-        // The rest of the message, so that the branch has no gap where the leader sends on.
+        // Add the rest of the append, so that the branch has no gap when the leader sends more.
         self.refused
             .iter_mut()
             .for_each(|refused| blocks.iter().for_each(|block| refused.follow(block)));
     }
 
-    /// A leader has sent these blocks, which the inspector found good, with the certificates in them.
+    /// Extends the rejected branch with validated blocks from a leader, and checks the certificates that they carry.
     pub(super) fn follow_refused(&mut self, blocks: &[ChainBlock], out: &mut Vec<Action>) {
-        // What was refused has lost its place to another block: the leader was wrong.
+        // A different block was committed at the rejected block's height, so the leader was wrong.
         self.refused
             .take_if(|refused| refused.first_height() <= self.committed.height);
         let Some(refused) = &mut self.refused else { return };
@@ -94,7 +96,7 @@ impl Replica {
         }
     }
 
-    /// A valid certificate; answers with whether it is of a refused block.
+    /// Halts the node if a verified certificate is for a rejected block. Returns whether it is.
     pub(super) fn certified_refused(&mut self, certificate: &Certificate, out: &mut Vec<Action>) -> bool {
         let found = self.refused.as_ref().and_then(|refused| refused.diverges(certificate));
         let diverged = found.is_some();

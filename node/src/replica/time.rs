@@ -1,5 +1,5 @@
-//! The replica's use of time: exchanging clocks with peers, staying out of leadership while the own clock is wrong, and
-//! choosing the time of a block. See `docs/consensus.md`, "Block time".
+//! The replica's use of time: exchanging clock readings with peers, staying out of leadership while the local clock is
+//! wrong, and choosing the time of a block. See `docs/consensus.md`, "Block time".
 
 use quipu_consensus::input::{Input, SessionId, Tick};
 use quipu_crypto::id::{Slot, TimeMs};
@@ -12,7 +12,8 @@ use crate::client_protocol::ClockStatus;
 use crate::limits::CLOCK_INTERVAL_MS;
 use crate::peer_protocol::PeerFrame;
 
-/// How far a sole voter moves the chain's time in a block without a witness; see [`Replica::time_for`].
+/// How far a sole voter advances block time in a block that has no client transaction or request to confirm its clock,
+/// in milliseconds. See [`Replica::time_for`].
 const UNWITNESSED_STEP_MS: u64 = 1_000;
 
 impl Replica {
@@ -39,10 +40,11 @@ impl Replica {
         }
     }
 
-    /// At every tick: tells the engine whether it may campaign, hands over if the clock is wrong, and reports the clock
-    /// to the peers when that is due.
+    /// Runs at every tick. Tells the engine whether it may campaign, transfers leadership if the clock is wrong, and
+    /// reports the clock to the peers when that is due.
     pub(super) fn check_clock(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
-        // Without one of its keys it could not open a term: its own vote would not count everywhere.
+        // A node that lacks one of its listed keys could not build an opening block, because its own vote would not
+        // count in both voter sets.
         let membership = self.chain.tip().membership();
         let signs = self.keys.suffice(self.slot, membership);
         let may_campaign = !self.stopping && signs && self.clocks.may_lead(membership.voters().count());
@@ -68,15 +70,15 @@ impl Replica {
         self.tell_certificate(to, session, out);
     }
 
-    /// The time of a block with transactions that is made now.
+    /// Returns the time for a block with transactions that is built now.
     pub(super) fn block_time(&self, moment: &Moment<'_>) -> TimeMs {
         self.clocks.for_block(moment.now).max(self.chain.tip().header().time)
     }
 
-    /// The time of a block with these items.
+    /// Returns the time for a block with these items.
     ///
-    /// A sole voter has no peer to check its clock against, and may have booted with a wrong one. Its only witnesses
-    /// are clients: a transaction or a request that has not expired shows that the clock is not far ahead. A block
+    /// A sole voter has no peer to check its clock against, and may have booted with a wrong one. Only clients can
+    /// confirm it: a transaction or a request that has not expired shows that the clock is not far ahead. A block
     /// without either therefore moves the chain's time only a little past its parent, or past an expiry that a client
     /// is waiting for.
     pub(super) fn time_for(&self, moment: &Moment<'_>, items: &Items) -> TimeMs {

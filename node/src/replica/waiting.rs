@@ -1,8 +1,8 @@
-//! Keeps the transactions of this node's clients whose fate is not known, oldest first, and who waits for each.
+//! The transactions from this node's clients that have no result yet, and the requests that wait for each.
 //!
-//! Invariants: each transaction is here once, with whoever waits for it; both their number and the bytes are bounded
-//! and shared: who signed it holds the transaction and its first place, whoever asks for the same one holds a place of
-//! its own. What is sent again goes in the order in which it came. Leaves sending and answering to `answer`.
+//! Invariants: each transaction is stored once, however many requests wait for it. Requests and bytes are bounded by
+//! per-sender quotas: the transaction and its first request are charged to its signer, and each further request to the
+//! client that made it. Transactions are resent in arrival order.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -15,36 +15,36 @@ use super::Ticket;
 use crate::fair::Shares;
 use crate::limits::{FORWARD_AGAIN_MS, WAITING_ROOM};
 
-/// How often the wait before a transaction is sent again doubles.
+/// The maximum number of times that the resend timeout doubles.
 const MOST_DOUBLINGS: u32 = 3;
 
-/// Somebody who waits, and who holds the place for that.
+/// A request that waits for a transaction, and the key whose quota it is charged to.
 #[derive(Debug)]
 struct Place {
     ticket: Ticket,
     holder: PublicKey,
 }
 
-/// A transaction and who waits for it.
+/// A transaction without a result, and the requests that wait for it.
 #[derive(Debug)]
 pub(super) struct Unsettled {
     pub(super) transaction: VerifiedTransaction,
     places: Vec<Place>,
-    /// When it last went to the pool or to the leader; none where it goes next.
+    /// When it was last sent to the leader or added to the local mempool. `None` if it must be sent at once.
     sent: Option<Tick>,
-    /// How often it went.
+    /// The number of times it was sent.
     sendings: u32,
 }
 
 impl Unsettled {
-    /// It goes to the pool or to the leader.
+    /// Records that the transaction was sent to the leader or added to the local mempool.
     pub(super) fn goes(&mut self, now: Tick) {
         self.sent = Some(now);
         self.sendings = self.sendings.saturating_add(1);
     }
 
-    /// Whether it goes again now: what was sent should have been heard of. Each time twice as long is waited as before:
-    /// a leader that has too much to do is not helped by more of the same.
+    /// Returns whether the transaction should be sent now. The timeout backs off exponentially, because resending does
+    /// not help an overloaded leader.
     pub(super) fn is_due(&self, now: Tick) -> bool {
         let patience = FORWARD_AGAIN_MS << self.sendings.saturating_sub(1).min(MOST_DOUBLINGS);
         self.sent.is_none_or(|sent| now.0.saturating_sub(sent.0) >= patience)
@@ -55,19 +55,19 @@ impl Unsettled {
     }
 }
 
-/// The number under which a transaction waits: those that came later have larger ones.
+/// The sequence number of a pending transaction, in arrival order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Arrival(u64);
 
-/// Who waits for which transaction.
+/// All pending transactions, in arrival order and by id.
 #[derive(Debug)]
 pub(super) struct Waiting {
     all: BTreeMap<Arrival, Unsettled>,
-    /// Invariant: names exactly what is in `all`. Never walked through.
+    /// Indexes exactly the transactions in `all`. Never iterated, because its order is not deterministic.
     by_id: HashMap<TransactionId, Arrival>,
     last: Arrival,
     shares: Shares<PublicKey>,
-    /// Those to be sent now.
+    /// The transactions to send at the next opportunity.
     pub(super) outbox: Vec<Arrival>,
     pub(super) swept: Tick,
 }
@@ -94,7 +94,7 @@ impl Waiting {
         self.all.is_empty()
     }
 
-    /// Those that wait, oldest first.
+    /// Iterates over the pending transactions, oldest first.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Arrival, &Unsettled)> {
         self.all.iter().map(|(arrival, unsettled)| (*arrival, unsettled))
     }
@@ -103,7 +103,7 @@ impl Waiting {
         self.all.get_mut(&arrival)
     }
 
-    /// Whether one more may wait for this transaction on behalf of `caller`.
+    /// Returns whether the quotas allow another request for this transaction from `caller`.
     pub(super) fn has_room(&self, transaction: &VerifiedTransaction, caller: &PublicKey) -> bool {
         if self.by_id.contains_key(&transaction.id()) {
             self.shares.has_room(caller, 0)
@@ -113,7 +113,7 @@ impl Waiting {
         }
     }
 
-    /// One more waits for a transaction that waits already; `false` where there is none.
+    /// Adds a request to a transaction that is already pending. Returns `false` if the transaction is not pending.
     pub(super) fn join(&mut self, id: &TransactionId, ticket: Ticket, caller: PublicKey) -> bool {
         let unsettled = self.by_id.get(id).and_then(|arrival| self.all.get_mut(arrival));
         let Some(unsettled) = unsettled else {
@@ -124,7 +124,7 @@ impl Waiting {
         true
     }
 
-    /// Somebody waits for a transaction that nobody has waited for.
+    /// Adds a transaction that is not pending yet, with its first request.
     pub(super) fn begin(&mut self, transaction: VerifiedTransaction, ticket: Ticket) -> (Arrival, &mut Unsettled) {
         let holder = transaction.body().sender;
         self.shares.take(holder, transaction.bytes().len());
@@ -139,10 +139,13 @@ impl Waiting {
         (self.last, self.all.entry(self.last).or_insert(unsettled))
     }
 
-    /// Its fate is known.
+    /// Removes a transaction whose outcome is known, and releases its quota.
     pub(super) fn settle(&mut self, id: &TransactionId) -> Option<Unsettled> {
         let arrival = self.by_id.remove(id)?;
-        let unsettled = self.all.remove(&arrival).expect("an id names what waits");
+        let unsettled = self
+            .all
+            .remove(&arrival)
+            .expect("every indexed id has a pending transaction");
         let mut bytes = unsettled.transaction.bytes().len();
         for place in &unsettled.places {
             self.shares.give_back(&place.holder, bytes);
@@ -151,8 +154,8 @@ impl Waiting {
         Some(unsettled)
     }
 
-    /// There was no room where it went. Settled with that, unless it went elsewhere before, or more than once: then
-    /// somebody may have taken it.
+    /// Removes a transaction that the leader had no capacity for. If it was sent more than once it stays pending,
+    /// because another send may have been accepted.
     pub(super) fn refuse(&mut self, id: &TransactionId) -> Option<Unsettled> {
         let unsettled = self.by_id.get(id).and_then(|arrival| self.all.get(arrival))?;
         if unsettled.sendings > 1 {
@@ -161,7 +164,7 @@ impl Waiting {
         self.settle(id)
     }
 
-    /// Lets everything be sent once more: the leader changed.
+    /// Queues every pending transaction to be sent again, after a change of leader.
     pub(super) fn send_again(&mut self) {
         self.all.values_mut().for_each(|unsettled| unsettled.sent = None);
         self.outbox = self.all.keys().copied().collect();

@@ -1,8 +1,9 @@
-//! Keeps what comes to the loop, and how the loop waits for it.
+//! The input channels of the event loop.
 //!
-//! Invariant: who waits, sleeps. Crossbeam's `recv` and `ready` first yield the processor a few times; where threads
-//! outnumber cores they then hand it to each other, in the way of those that have work. Its `select` does not, nor do
-//! the standard library's channels, on which the other threads on a transaction's way wait.
+//! A waiting thread must sleep instead of spinning. Crossbeam's `recv` and `ready` first yield the CPU a few times, and
+//! if there are more threads than cores, idle threads then yield to each other and delay those that have work.
+//! Crossbeam's `select` does not do this, so the event loop uses it. The other threads on a transaction's path use the
+//! standard library's channels for the same reason.
 
 use std::time::{Duration, Instant};
 
@@ -17,54 +18,55 @@ use crate::replica::{Event, ExecutedBlock};
 use crate::reply::Reply;
 use crate::witness::Suspicion;
 
-/// Something for the loop.
+/// A message to the event loop.
 #[derive(Debug)]
 pub enum RunEvent {
-    /// For the replica as it is.
+    /// An event to pass to the replica unchanged.
     Replica(Event),
     /// A block was executed.
     Executed {
-        /// What came of it.
+        /// The result of the execution.
         block: ExecutedBlock,
-        /// When.
+        /// When the execution finished.
         since: Instant,
     },
-    /// A client's read; answered with whether it is confirmed.
+    /// A client's linearizable read. The response says whether the read was confirmed.
     Read(oneshot::Sender<bool>),
-    /// A request for a change of membership.
+    /// A request for a membership change.
     Change {
-        /// What is asked for.
+        /// The signed request.
         request: Box<SignedRequest>,
-        /// The way back.
+        /// The handle for responding to the client.
         reply: Reply,
     },
-    /// A peer may have lied.
+    /// A peer may have misbehaved.
     Suspicion(Suspicion),
-    /// Something broke that the node cannot go on without.
+    /// A fatal error in another thread. The node must halt.
     Broken(String),
-    /// Hand over, then end like this.
+    /// Transfer leadership, then exit with this reason.
     Stop(Ended),
 }
 
-/// What comes to the loop.
+/// The receiving ends of the event loop's channels.
 pub struct Inbox {
-    /// From the peers, the disk, the executor and the readers. Leadership hangs on it, so it goes first.
+    /// Events from peers, storage, the executor and client reads. They are processed first, because leadership depends
+    /// on them.
     pub events: Receiver<RunEvent>,
-    /// From admission; taken one batch a turn, and while the replica has few only.
+    /// Batches from admission. At most one is taken per iteration, and only while the replica accepts transactions.
     pub admitted: Receiver<Admitted>,
 }
 
-/// What the loop takes in one turn.
+/// The inputs that the event loop takes in one iteration.
 #[derive(Debug, Default)]
 pub(super) struct Mail {
-    /// In the order in which they came; at most [`EVENTS_AT_ONCE`].
+    /// The events in arrival order, at most [`MAX_EVENTS_PER_ITERATION`].
     pub(super) events: Vec<RunEvent>,
     pub(super) admitted: Option<Admitted>,
 }
 
 impl Inbox {
-    /// Sleeps until something comes, for `patience` at the most, and takes what is there by then: transactions only
-    /// `with_transactions`. None where nobody is left who could send an event.
+    /// Sleeps until an input arrives or the timeout `patience` elapses, then takes what is available. A batch of
+    /// transactions is taken only if `with_transactions` is set. Returns `None` if every event sender is dropped.
     pub(super) fn wait(&self, patience: Duration, with_transactions: bool) -> Option<Mail> {
         let mut either = Select::new();
         let event = either.recv(&self.events);
@@ -74,7 +76,7 @@ impl Inbox {
         let mut mail = Mail::default();
         match either.select_timeout(patience) {
             Ok(first) if first.index() == event => mail.events.push(first.recv(&self.events).ok()?),
-            // An admitter that is gone says so by an event.
+            // If the admission thread has exited, a separate event reports that.
             Ok(first) => mail.admitted = first.recv(&self.admitted).ok(),
             Err(_time_is_up) => {}
         }
@@ -95,7 +97,7 @@ mod tests {
     fn neither_events_nor_transactions_keep_the_others_out_and_none_is_lost() {
         let ((tell, events), (admit, admitted)) = (crossbeam_channel::unbounded(), crossbeam_channel::unbounded());
         let inbox = Inbox { events, admitted };
-        // Which of the two ends the sleep is left to chance: enough turns to meet both.
+        // `select` picks a ready channel at random, so run enough iterations to cover both.
         let turns = 40;
         let reasons = || (0..(turns + 1) * EVENTS_AT_ONCE).map(|number| number.to_string());
         reasons().for_each(|reason| tell.send(RunEvent::Broken(reason)).unwrap());

@@ -1,4 +1,4 @@
-//! Keeps what the loop tells others of where the node stands: the log where something changes, whoever asks always.
+//! Publication of the node's status by the event loop.
 
 use std::sync::atomic::Ordering;
 
@@ -8,7 +8,7 @@ use super::Runner;
 use crate::status::role;
 
 impl Runner {
-    /// Shows the replica's status to the others.
+    /// Copies the replica's status to the shared status, and logs changes of role, term, leader and clock health.
     pub(super) fn show(&mut self) {
         let status = self.replica.status();
         let standing = (status.role, status.term, status.leader);
@@ -21,7 +21,7 @@ impl Runner {
             let leader = status
                 .leader
                 .map_or_else(|| "none".to_owned(), |leader| leader.to_string());
-            tracing::info!(role = role(status.role), term = %status.term, leader, tip = %status.tip, "role");
+            tracing::info!(role = role(status.role), term = %status.term, leader, tip = %status.tip, "role, term or leader changed");
         }
         self.hands.status.set_time(self.replica.time(self.ticks.now()));
         let clock = self.replica.clock();
@@ -31,10 +31,10 @@ impl Runner {
             if clock.wrong {
                 tracing::error!(
                     ahead_ms,
-                    "the clock is too far from the peers': this node must not lead"
+                    "the clock is too far from the peers' clocks; this node will not lead until it is corrected"
                 );
             } else {
-                tracing::info!(ahead_ms, "the clock agrees with the peers' again");
+                tracing::info!(ahead_ms, "the clock agrees with the peers' clocks again");
             }
         }
         let executed = self.replica.executed();

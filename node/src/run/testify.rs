@@ -1,4 +1,5 @@
-//! Keeps what the loop does about lies that do not stop the node: it says so, and hands them to whoever keeps evidence.
+//! The event loop's handling of peer misbehaviour that does not halt the node. It is logged, and candidates are passed
+//! to the evidence thread.
 
 use quipu_consensus::output::Evidence;
 use quipu_crypto::id::Slot;
@@ -8,19 +9,20 @@ use super::Runner;
 use crate::witness::Suspicion;
 
 impl Runner {
-    /// The engine was shown two blocks where one can be; the inspector has seen the headers, and who signed them.
+    /// Logs that the engine saw two different blocks with the same height and term. The message validator has already
+    /// checked their signed headers for evidence.
     pub(super) fn told_of_two_blocks(evidence: &Evidence) {
         let Evidence { held, shown, by } = evidence;
-        tracing::error!(%held, %shown, %by, "a peer shows another block of a height and term that is here already");
+        tracing::error!(%held, %shown, %by, "peer sent a block that conflicts with a local block of the same height and term");
     }
 
-    /// The leader named a result of execution that is not the one that was found here.
+    /// Reports that the leader's header contains a different execution commitment than this node computed.
     pub(super) fn distrusted(&self, leader: Slot, said: Option<Box<SignedHeader>>) {
-        tracing::error!(%leader, "the leader names another result of execution than was found here");
+        tracing::error!(%leader, "the leader's execution result differs from the one this node computed");
         said.into_iter().for_each(|said| self.suspect(Suspicion::Result(said)));
     }
 
-    /// Whoever keeps evidence looks into it; one that is busy has enough.
+    /// Passes a candidate to the evidence thread, or drops it if that thread's queue is full.
     pub(super) fn suspect(&self, suspicion: Suspicion) {
         let _busy = self.hands.suspicions.try_send(suspicion);
     }
