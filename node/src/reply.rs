@@ -50,7 +50,7 @@ impl Drop for Reply {
 
 impl fmt::Debug for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reply")
+        f.debug_struct("Responder")
             .field("since", &self.since)
             .finish_non_exhaustive()
     }
