@@ -35,8 +35,11 @@ impl Checkers {
             .thread_name(|number| format!("check-{number}"))
             .build();
         Self(
-            pool.inspect_err(|error| tracing::warn!(%error, "cannot start the signature verification threads; verifying without them"))
-                .ok(),
+            pool.inspect_err(|error| {
+                tracing::warn!(%error,
+                "cannot start the signature verification threads; verifying without them")
+            })
+            .ok(),
         )
     }
 

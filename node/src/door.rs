@@ -277,7 +277,8 @@ impl Inside {
     /// one sub-queue.
     pub fn disbelieve(&self, slot: Slot) {
         if lock(&self.queue).liars.insert(slot) {
-            tracing::error!(from = %slot, "peer forwarded a transaction with an invalid signature; all its transactions now share one quota");
+            tracing::error!(from = %slot,
+                "peer forwarded a transaction with an invalid signature; all its transactions now share one quota");
         }
     }
 }

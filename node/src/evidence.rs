@@ -78,7 +78,8 @@ impl Files {
             match guilty {
                 Some(guilty) => self.note(&guilty, &path),
                 None => {
-                    tracing::warn!(path = %path.display(), "ignoring a file that is named like evidence but is not valid evidence")
+                    tracing::warn!(path = %path.display(),
+                        "ignoring a file that is named like evidence but is not valid evidence")
                 }
             }
         }
@@ -218,7 +219,8 @@ pub(crate) fn keep_image(dir: &Path, by: Slot, signed: &SignedManifest) -> Resul
         path: path.clone(),
         source,
     })?;
-    tracing::error!(slot = %by, file = %path.display(), "saved evidence of an invalid snapshot; anyone with a copy of the chain can verify it");
+    tracing::error!(slot = %by, file = %path.display(),
+        "saved evidence of an invalid snapshot; anyone with a copy of the chain can verify it");
     Ok(())
 }
 

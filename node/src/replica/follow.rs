@@ -220,7 +220,8 @@ impl Replica {
             return Verdict::Pass; // already committed; the engine compares its hash
         }
         if header.height > append.commit.height && self.is_from_the_future(moment, header) {
-            tracing::warn!(height = %header.height, time = %header.time, "block time is too far ahead of this node's clock; ignoring the block for now");
+            tracing::warn!(height = %header.height, time = %header.time,
+                "block time is too far ahead of this node's clock; ignoring the block for now");
             return Verdict::Early;
         }
         if parent == Some(header.executed) {

@@ -21,7 +21,8 @@ impl Runner {
             let leader = status
                 .leader
                 .map_or_else(|| "none".to_owned(), |leader| leader.to_string());
-            tracing::info!(role = role(status.role), term = %status.term, leader, tip = %status.tip, "role, term or leader changed");
+            tracing::info!(role = role(status.role), term = %status.term, leader, tip = %status.tip,
+                "role, term or leader changed");
         }
         self.hands.status.set_time(self.replica.time(self.ticks.now()));
         let clock = self.replica.clock();

@@ -13,7 +13,8 @@ impl Runner {
     /// checked their signed headers for evidence.
     pub(super) fn told_of_two_blocks(evidence: &Evidence) {
         let Evidence { held, shown, by } = evidence;
-        tracing::error!(%held, %shown, %by, "peer sent a block that conflicts with a local block of the same height and term");
+        tracing::error!(%held, %shown, %by,
+            "peer sent a block that conflicts with a local block of the same height and term");
     }
 
     /// Reports that the leader's header contains a different execution commitment than this node computed.
