@@ -37,7 +37,7 @@ impl Checkers {
         Self(
             pool.inspect_err(|error| {
                 tracing::warn!(%error,
-                "cannot start the signature verification threads; verifying without them")
+                    "cannot start the signature verification threads; verifying without them");
             })
             .ok(),
         )

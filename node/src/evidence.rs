@@ -79,7 +79,7 @@ impl Files {
                 Some(guilty) => self.note(&guilty, &path),
                 None => {
                     tracing::warn!(path = %path.display(),
-                        "ignoring a file that is named like evidence but is not valid evidence")
+                        "ignoring a file that is named like evidence but is not valid evidence");
                 }
             }
         }
