@@ -525,5 +525,5 @@ pub enum BackupState {
     Failed(String),
 }
 
-/// When a busy node should be tried again at the earliest, ms.
+/// The shortest retry delay that a busy node suggests, in milliseconds.
 pub const RETRY_AFTER_MS: u64 = 50;

@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-/// How long it rests after a whole pass, so that a short chain is not read all day.
+/// The pause after a pass, so that a short chain is not reread continuously.
 const REST: Duration = Duration::from_secs(60);
 
-/// How fast it may go.
+/// The scrubber's rate limit.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
-    /// Bytes of blocks a second.
+    /// The maximum number of block bytes to read per second.
     pub bytes_per_second: u64,
-    /// Rest between two passes.
+    /// The pause between two passes.
     pub rest: Duration,
 }
 
 impl Pace {
-    /// The usual rest.
+    /// Returns the given rate with the default pause between passes.
     #[must_use]
     pub const fn of(bytes_per_second: u64) -> Self {
         Self {

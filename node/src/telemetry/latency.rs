@@ -1,14 +1,16 @@
-//! Keeps how long transactions wait for each stage of their way through this node, and how long each stage takes.
+//! Latency histograms for each stage of the transaction pipeline: the time spent queueing for the stage, and the time
+//! spent in it.
 //!
-//! Invariants: recording is a few atomic additions, never a lock; a time counts once for each transaction that spent
-//! it, so what is read is what a transaction meets; counts only ever grow, so two readings can be subtracted.
+//! Recording takes a few atomic additions and no lock. A duration is counted once for each transaction that experienced
+//! it, so the histograms describe transactions and not batches. Counters never decrease, so two samples can be
+//! subtracted.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quipu_client::protocol::metrics::{BUCKETS, Capped, MAX_STAGES, StageRead, TimesRead, bucket};
 
-/// A histogram of times.
+/// A lock-free histogram of durations.
 #[derive(Debug)]
 pub struct Times {
     count: AtomicU64,
@@ -27,7 +29,7 @@ impl Default for Times {
 }
 
 impl Times {
-    /// So many spent this time.
+    /// Records `count` observations of the duration `time`.
     pub fn record(&self, time: Duration, count: u64) {
         if count == 0 {
             return;
@@ -57,19 +59,19 @@ impl Times {
     }
 }
 
-/// One stage.
+/// The latency histograms of one pipeline stage.
 #[derive(Debug, Default)]
 pub struct StageTimes {
-    /// Waited before it.
+    /// The time spent waiting for the stage.
     pub queue: Times,
-    /// Spent in it.
+    /// The time spent in the stage.
     pub service: Times,
     batches: AtomicU64,
     busy: AtomicU64,
 }
 
 impl StageTimes {
-    /// The stage has worked since `begun`, on so many transactions at once.
+    /// Records that the stage processed a batch of `count` transactions, from `begun` until now.
     pub fn served(&self, begun: Instant, count: u64) {
         let took = begun.elapsed();
         self.service.record(took, count);
@@ -78,36 +80,39 @@ impl StageTimes {
     }
 }
 
-/// The stages, in the order in which a transaction meets them.
+/// The latency histograms of all stages, in the order in which a transaction passes them.
 #[derive(Debug, Default)]
 pub struct Stages {
-    /// Queue: before the door. Service: the checks of a batch, its signatures among them.
+    /// Queue: waiting in the ingress queue. Service: checking one batch, including its signatures.
     pub admission: StageTimes,
-    /// Queue: from admission to the loop. Service: one turn of the loop, for each event in it.
+    /// Queue: from admission to the event loop. Service: one iteration of the event loop, counted for each input in it.
     pub replica: StageTimes,
-    /// Queue: in a leader's pool, until it is in a block. One in [`crate::telemetry::timestamps::SAMPLE`] is looked at.
+    /// Queue: waiting in the leader's mempool until included in a block. Only a sample of the transactions is measured.
     pub pool: StageTimes,
-    /// At a follower. Queue: a frame with blocks waits for the inspector. Service: rules and signatures of its blocks.
+    /// On a follower. Queue: an append waits for the message validator. Service: checking the rules and signatures of
+    /// its blocks.
     pub inspection: StageTimes,
-    /// At a follower. Queue: from the inspector until the engine takes the block: the gate of execution.
+    /// On a follower. Queue: from validation until the engine accepts the block, including any wait for local execution
+    /// to catch up.
     pub gate: StageTimes,
-    /// Queue: a block waits for the log writer. Service: one synced batch.
+    /// Queue: a block waits for the log writer. Service: writing and fsyncing one batch.
     pub log: StageTimes,
-    /// Queue: from the appending of a block until this node knows it to be durable here. Service: from then until it is
-    /// committed and goes to execution.
+    /// Queue: from appending a block until it is known to be locally durable. Service: from then until it is committed
+    /// and dispatched for execution.
     pub order: StageTimes,
-    /// Queue: a committed block waits for the executor. Service: its execution.
+    /// Queue: a committed block waits for the executor. Service: executing it.
     pub execution: StageTimes,
-    /// Queue: from the end of the execution until the loop answers.
+    /// Queue: from the end of execution until the event loop responds.
     pub answer: StageTimes,
-    /// Service: from the reading of a client's transaction until its answer is ready, all of the above in it.
+    /// Service: from receiving a client's transaction until its response is ready. This includes all of the stages
+    /// above.
     pub node: StageTimes,
-    /// Queue: a read is being confirmed. Service: it is served from the store.
+    /// Queue: confirming a linearizable read. Service: serving a read from the store.
     pub read: StageTimes,
 }
 
 impl Stages {
-    /// Everything so far.
+    /// Returns a sample of every stage's cumulative histograms.
     #[must_use]
     pub fn read(&self) -> Capped<StageRead, MAX_STAGES> {
         let all = [

@@ -5,43 +5,43 @@ use std::fmt;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Buckets of a histogram: the last one holds everything from two minutes on.
+/// The number of buckets in a histogram. The last one holds all durations from about two minutes up.
 pub const BUCKETS: usize = 200;
 
-/// Most stages that an answer names.
+/// The maximum number of stages in a response.
 pub const MAX_STAGES: usize = 32;
 
-/// Each power of two of microseconds is divided into so many buckets, as a power of two: none is wider than an eighth.
+/// Each power of two of microseconds is split into `2^SUB_BITS` buckets, which limits the relative error to an eighth.
 const SUB_BITS: u32 = 3;
 
-/// A stage as it is told: counts since the start of the process.
+/// A sample of one stage's counters, cumulative since the process started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StageRead {
-    /// Which.
+    /// The name of the stage.
     pub name: String,
-    /// Waited before it.
+    /// The time spent waiting for the stage.
     pub queue: TimesRead,
-    /// Spent in it.
+    /// The time spent in the stage.
     pub service: TimesRead,
-    /// How often it worked.
+    /// The number of batches that the stage has processed.
     pub batches: u64,
-    /// For how long in all.
+    /// The total time spent on those batches, in nanoseconds.
     pub busy_nanos: u64,
 }
 
-/// A histogram as it is told.
+/// A sample of a latency histogram.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimesRead {
     /// How many.
     pub count: u64,
-    /// The sum of their times.
+    /// The sum of all observations, in nanoseconds.
     pub nanos: u64,
-    /// How many in each bucket of [`bucket`]; empty ones at the end are left out.
+    /// The count in each bucket, indexed as by [`bucket_index`]. Trailing empty buckets are omitted.
     pub buckets: Capped<u64, BUCKETS>,
 }
 
 impl TimesRead {
-    /// What was added since `before`.
+    /// Returns the observations added since the earlier sample `before`.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
         let earlier = before.buckets.0.iter().copied().chain(std::iter::repeat(0));
@@ -53,7 +53,8 @@ impl TimesRead {
         }
     }
 
-    /// Microseconds that this share of them did not exceed, within an eighth; 0 where there are none.
+    /// Returns the quantile `share` (0 to 1) in microseconds, rounded up by at most an eighth. Returns 0 if the
+    /// histogram is empty.
     #[must_use]
     pub fn quantile(&self, share: f64) -> u64 {
         let all: u64 = self.buckets.0.iter().fold(0, |sum, count| sum.saturating_add(*count));
@@ -61,7 +62,7 @@ impl TimesRead {
             clippy::cast_precision_loss,
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "a share of a count is about a count"
+            reason = "the rank of a quantile need not be exact"
         )]
         let wanted = ((all as f64 * share).ceil() as u64).clamp(1, all.max(1));
         let mut seen = 0_u64;
@@ -74,7 +75,7 @@ impl TimesRead {
         0
     }
 
-    /// Mean in microseconds.
+    /// Returns the mean in microseconds.
     #[must_use]
     pub fn mean(&self) -> f64 {
         #[expect(clippy::cast_precision_loss, reason = "a measurement")]
@@ -83,7 +84,7 @@ impl TimesRead {
     }
 }
 
-/// In which bucket so many microseconds are counted.
+/// Returns the index of the bucket for a duration of `micros` microseconds.
 #[must_use]
 pub fn bucket(micros: u64) -> usize {
     let octave = micros.checked_ilog2().unwrap_or(0);
@@ -95,7 +96,7 @@ pub fn bucket(micros: u64) -> usize {
     usize::try_from(first.saturating_add(within)).map_or(BUCKETS, |index| index.min(BUCKETS.saturating_sub(1)))
 }
 
-/// The most microseconds that are counted in a bucket.
+/// Returns the inclusive upper bound of a bucket, in microseconds.
 #[must_use]
 pub fn highest(bucket: usize) -> u64 {
     let bucket = u64::try_from(bucket).unwrap_or(u64::MAX);
@@ -110,7 +111,7 @@ pub fn highest(bucket: usize) -> u64 {
         .map_or(u64::MAX, |next| next.saturating_sub(1))
 }
 
-/// A list that is refused, while it is read, when it has more than `MAX` entries.
+/// A list of at most `MAX` entries. Deserialisation fails as soon as it reads more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Capped<T, const MAX: usize>(Vec<T>);
@@ -122,14 +123,14 @@ impl<T, const MAX: usize> Default for Capped<T, MAX> {
 }
 
 impl<T, const MAX: usize> Capped<T, MAX> {
-    /// The first `MAX` of these.
+    /// Creates a list from the first `MAX` of `items`.
     #[must_use]
     pub fn of(mut items: Vec<T>) -> Self {
         items.truncate(MAX);
         Self(items)
     }
 
-    /// The entries.
+    /// Returns the entries as a slice.
     #[must_use]
     pub fn as_slice(&self) -> &[T] {
         &self.0
@@ -159,35 +160,35 @@ impl<'de, T: Deserialize<'de>, const MAX: usize> Deserialize<'de> for Capped<T, 
     }
 }
 
-/// Most names of threads that an answer has.
+/// The maximum number of thread names in a response.
 pub const MAX_THREADS: usize = 64;
 
-/// What a process has used since its start.
+/// The resources that a process has used since it started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    /// Processor time in the program, ms.
+    /// CPU time in user mode, in milliseconds.
     pub user_ms: u64,
-    /// Processor time in the system for it, ms.
+    /// CPU time in kernel mode, in milliseconds.
     pub system_ms: u64,
-    /// Bytes that it has caused to be sent to a disk.
+    /// The number of bytes that the process has caused to be written to disk.
     pub written: u64,
-    /// Memory that it holds, bytes.
+    /// The resident memory, in bytes.
     pub resident: u64,
-    /// The most that it ever held.
+    /// The peak resident memory, in bytes.
     pub resident_peak: u64,
-    /// Its living threads, those of one name together.
+    /// The usage of the live threads, grouped by name.
     pub threads: Capped<ThreadUsage, MAX_THREADS>,
 }
 
-/// What the threads of one name have used.
+/// The combined usage of all threads with the same name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ThreadUsage {
-    /// The name, as the system keeps it: 15 bytes at most.
+    /// The thread name, which the kernel truncates to 15 bytes.
     pub name: String,
     /// How many.
     pub count: u64,
-    /// Processor time, ns.
+    /// CPU time, in nanoseconds.
     pub cpu_nanos: u64,
-    /// How long they were ready to run and had no processor, ns.
+    /// The time spent runnable but waiting for a CPU, in nanoseconds.
     pub ready_nanos: u64,
 }
