@@ -1,8 +1,8 @@
-//! Keeps the making of backups on request, and the making of a new node from one.
+//! Online backups on request, and restoring a backup as a new node.
 //!
-//! Invariants: only the administrator of the organisation that runs the node may ask, by the membership that the node
-//! has executed; one backup is made at a time, and one for each id, however often it is asked for; the caller chooses
-//! no path. Leaves what a backup is to `quipu_ledger::backup`.
+//! Only the administrator of the organisation that runs the node may request a backup, according to the membership at
+//! the node's executed height. One backup runs at a time, and repeating the latest request's id reports on that backup
+//! instead of starting another. The caller cannot choose the path. The backup format is defined in the ledger crate.
 
 mod folder;
 mod restore;
@@ -28,36 +28,36 @@ use crate::config::ConfigFile;
 use crate::scrub;
 use crate::status::SharedStatus;
 
-/// How far a backup is.
+/// The progress or outcome of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupState {
-    /// It is being made.
+    /// The backup is in progress.
     Running {
-        /// Bytes of it that have been read again and described.
+        /// Bytes read back and hashed for the manifest so far.
         done: u64,
-        /// Bytes that it has, once that is known.
+        /// Total size of the backup in bytes; 0 until it is known.
         total: u64,
     },
-    /// It is there.
+    /// The backup is complete.
     Made {
-        /// Its folder, on the node's machine.
+        /// The backup's directory, on the node's machine.
         dir: String,
-        /// The last block in it.
+        /// The last block in the backup.
         tip: BlockId,
-        /// The last height executed in it.
+        /// The height of the state in the backup.
         executed: Height,
-        /// The height of the newest certificate in it; 0 for none.
+        /// The height of the newest certificate in the backup; 0 if it has none.
         certified: Height,
-        /// Its files.
+        /// The number of files.
         files: u64,
-        /// Their bytes.
+        /// The total size of the files, in bytes.
         bytes: u64,
     },
-    /// There is none, and why.
+    /// The backup was not created, for the given reason.
     Failed(String),
 }
 
-/// Makes backups of a running node. Cheap to clone.
+/// Creates backups of a running node. Cheap to clone.
 #[derive(Clone)]
 pub struct Backups(Arc<Inner>);
 
@@ -68,7 +68,7 @@ struct Inner {
     last: watch::Sender<Option<Job>>,
 }
 
-/// The backup that was asked for last.
+/// The most recently started backup.
 #[derive(Clone)]
 struct Job {
     id: [u8; 16],
@@ -82,7 +82,7 @@ impl Job {
 }
 
 impl Backups {
-    /// For the node in `dir`, whose store is `store`.
+    /// Creates the service for the node directory `dir`. Backups go to the configured `backup.dir`.
     #[must_use]
     pub fn new(dir: &Path, config: &ConfigFile, store: Store, status: Arc<SharedStatus>) -> Self {
         let folder = Folder {
@@ -99,7 +99,8 @@ impl Backups {
         }))
     }
 
-    /// Begins the backup `id` where it is a new one, and answers when it has ended, or after a while as it is.
+    /// Starts the backup `id` if it is new, and responds with its state when it finishes or after a timeout. The client
+    /// polls by repeating the request with the same id.
     pub async fn answer(&self, caller: PublicKey, id: [u8; 16]) -> Answer {
         if let Err(refusal) = tokio::task::block_in_place(|| self.0.check(caller)) {
             return Answer::Unavailable(refusal);
@@ -112,12 +113,14 @@ impl Backups {
         let _ = tokio::time::timeout(AWAIT_WAIT, last.wait_for(is_over)).await;
         let state = match &*last.borrow() {
             Some(job) if job.id == id => job.state.clone(),
-            _ => BackupState::Failed("another backup is being made at this node; ask again when it is done".to_owned()),
+            _ => BackupState::Failed(
+                "another backup is in progress on this node; try again when it has finished".to_owned(),
+            ),
         };
         Answer::Backup(state)
     }
 
-    /// Whether `id` is new and nothing else runs; then it is the one that does.
+    /// Records `id` as the running backup and returns true, unless it is the latest id or a backup is running.
     fn begins(&self, id: [u8; 16]) -> bool {
         self.0.last.send_if_modified(|last| {
             let begins = !last.as_ref().is_some_and(|job| job.id == id || job.runs());
@@ -129,7 +132,7 @@ impl Backups {
         })
     }
 
-    /// Makes it on a thread of its own: that reads all of the store again.
+    /// Runs the backup on a low-priority thread of its own, because it reads the whole store.
     fn spawn(&self, id: [u8; 16]) {
         let inner = Arc::clone(&self.0);
         let work = move || {
@@ -138,7 +141,7 @@ impl Backups {
             inner.tell(id, state);
         };
         if let Err(error) = thread::Builder::new().name("backup".to_owned()).spawn(work) {
-            let state = BackupState::Failed(format!("no thread could be started for it: {error}"));
+            let state = BackupState::Failed(format!("cannot start the backup thread: {error}"));
             self.0.tell(id, state);
         }
     }
@@ -155,7 +158,7 @@ impl Inner {
         match self.folder.make(&self.store, &node, clock::wall(), progress) {
             Ok((dir, manifest)) => {
                 let standing = manifest.standing;
-                tracing::info!(dir = %dir.display(), tip = %standing.tip, "a backup was made");
+                tracing::info!(dir = %dir.display(), tip = %standing.tip, "backup created");
                 BackupState::Made {
                     dir: dir.display().to_string(),
                     tip: standing.tip,
@@ -166,13 +169,13 @@ impl Inner {
                 }
             }
             Err(error) => {
-                tracing::error!(%error, "no backup could be made");
+                tracing::error!(%error, "backup failed");
                 BackupState::Failed(error.to_string())
             }
         }
     }
 
-    /// Whether the caller may ask.
+    /// Checks that `caller` is the administrator of the organisation that runs this node.
     fn check(&self, caller: PublicKey) -> Result<(), Unavailable> {
         let node = self.status.get();
         let operator = operator(&self.store, node.slot).map_err(|error| Unavailable::Store(error.to_string()))?;
@@ -186,7 +189,7 @@ impl Inner {
     }
 }
 
-/// Who runs the node with this slot, by the membership that was in force at the last executed block.
+/// The organisation that runs the node in `slot`, according to the membership at the last executed block.
 fn operator(store: &Store, slot: Slot) -> Result<Option<Organisation>, StoreError> {
     let executed = store.header(store.view()?.height())?;
     let in_force = executed.map_or(Height::ZERO, |header| header.membership);

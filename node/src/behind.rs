@@ -1,8 +1,9 @@
-//! Keeps the watch over whether this node can still catch up by blocks: whoever was away for long is brought up by a
-//! snapshot sooner, and where the leader has pruned what it lacks there is no other way.
+//! The lag monitor, which restarts the node for state sync if log replication cannot catch it up.
 //!
-//! Invariants: it asks nobody while the chain grows here, and seldom while it stands still; nobody's mere word has the
-//! node begin again, or one liar could stop the whole network; what the node does then it decides by itself (`start`).
+//! A snapshot is faster for a node that is far behind, and is the only option if the leader has pruned the next block
+//! that the node needs. The monitor queries no peer while the local chain grows, and backs off while the tip does not
+//! move. It restarts the node only if certified headers prove that it lags, because otherwise one Byzantine peer could
+//! stop the whole network. The startup code then decides again whether to download a snapshot.
 
 use std::path::PathBuf;
 use std::thread;
@@ -17,41 +18,42 @@ use crate::members::Members;
 use crate::run::{Ended, RunEvent};
 use crate::suppliers::{Outside, Suppliers};
 
-/// When it looks first, and how long it waits at the least before it looks again.
+/// Delay before the first check, and the minimum interval between checks.
 const SOON: Duration = Duration::from_secs(5);
-/// How long it waits at the most.
+/// Maximum interval between checks.
 const LATE: Duration = Duration::from_secs(300);
-/// Nobody need be shown to be further ahead than so many blocks.
+/// Maximum number of headers to verify as proof that the node is far behind.
 const FAR_ENOUGH: u64 = 16_384;
 
-/// Who watches.
+/// Detects that the node needs a state snapshot to catch up.
 pub struct Watch {
-    /// The chain here.
+    /// The local store, whose tip is monitored.
     pub store: Store,
-    /// Who has more of it.
+    /// The current membership, which lists the peers to query.
     pub members: Members,
-    /// This node.
+    /// This node's slot.
     pub slot: Slot,
-    /// Its key.
+    /// The key with which this node authenticates to peers.
     pub key: SecretKey,
-    /// So many blocks behind, a snapshot is worth it.
+    /// The lag, in blocks, from which a snapshot is preferred to replication.
     pub far: u64,
-    /// The folder whose being there has the next start look for a snapshot.
+    /// The state-sync directory. If it exists, the next start attempts state sync.
     pub mark: PathBuf,
-    /// To the loop.
+    /// The event loop's queue, for the restart request.
     pub events: Sender<RunEvent>,
 }
 
 impl Watch {
-    /// Watches for as long as the node runs.
+    /// Monitors the tip until the process exits or a restart has been requested.
     pub fn run(&self) {
-        // Left by a start that did not succeed with a snapshot: blocks are then the better way, where there are any.
+        // A failed state sync leaves this directory behind. Replication is then preferred, unless the blocks are
+        // pruned.
         let tried = self.mark.exists();
         let (mut pause, mut last) = (SOON, None);
         loop {
             thread::sleep(pause);
             let tip = self.store.tip().height;
-            // The first look is at how far it is; later ones only at whether it gets any further.
+            // The first check always queries the peers. Later ones do so only if the tip has not moved.
             if last.is_some_and(|last| last != tip) {
                 (pause, last) = (SOON, Some(tip));
                 continue;
@@ -68,7 +70,7 @@ impl Watch {
                 membership.parameters.certificates && is_lost(&self.store, &mut suppliers, self.far, tried);
             suppliers.close();
             if begins_again && std::fs::create_dir_all(&self.mark).is_ok() {
-                tracing::warn!(%tip, "the node cannot catch up by blocks: it begins again with a snapshot");
+                tracing::warn!(%tip, "node cannot catch up by replication; restarting for state sync");
                 let _ended = self.events.send(RunEvent::Stop(Ended::BeginsAgain));
                 return;
             }
@@ -76,7 +78,8 @@ impl Watch {
     }
 }
 
-/// Whether the others are far ahead (`far` blocks), or whoever leads has not got the next block any more.
+/// Whether the certified chain is at least `far` blocks ahead (ignored if state sync was already `tried`), or is ahead
+/// and the leader has pruned the next block.
 fn is_lost<O: Outside>(store: &Store, suppliers: &mut Suppliers<O>, far: u64, tried: bool) -> bool {
     let tip = store.tip().height;
     let Some(newest) = suppliers.newest().filter(|newest| *newest > tip) else {
@@ -85,7 +88,7 @@ fn is_lost<O: Outside>(store: &Store, suppliers: &mut Suppliers<O>, far: u64, tr
     let is_far = !tried && newest.since(tip) >= far;
     let enough = tip.plus(if is_far { far.clamp(1, FAR_ENOUGH) } else { 1 });
     let shown = suppliers.shown(store, enough).unwrap_or_else(|error| {
-        tracing::error!(%error, "it cannot be seen whether the others are ahead");
+        tracing::error!(%error, "cannot verify whether peers are ahead");
         Height::ZERO
     });
     (is_far && shown >= enough) || (shown > tip && suppliers.is_pruned(tip.next()))

@@ -1,6 +1,7 @@
-//! Keeps the command line of the daemon: `init`, `run`, `rotate`, `recover`, `config check`, and its own documents.
+//! The daemon's command line: `init`, `run`, `rotate`, `recover`, `config check`, `completions` and `man`.
 //!
-//! What was asked for goes to stdout, everything else to stderr; exit code 0 ok, 1 failure, 2 usage.
+//! Results go to stdout, and everything else to stderr. The exit code is 0 for success, 1 for failure and 2 for a usage
+//! error.
 
 mod documents;
 mod recover;
@@ -22,10 +23,10 @@ use quipu_node::{init, network, start};
 use self::documents::{Completions, Man};
 use self::recover::Recover;
 
-/// Open files that a node wants: tables of the store, and connections.
+/// The limit on open files that the node requests, for RocksDB table files and connections.
 const OPEN_FILES: u64 = 65_536;
 
-/// A node of a Quipu network.
+/// Set up and run a node of a Quipu network.
 #[derive(Debug, Parser)]
 #[command(name = "quipu-node", version, about, max_term_width = 100)]
 pub(crate) struct Cli {
@@ -35,11 +36,24 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Create a node directory: key, incarnation (the identifier of this installation), configuration and the public
-    /// file for the genesis
+    /// Create a node directory with a new key and configuration
+    ///
+    /// Writes the secret key (node.key), the configuration (node.toml), the public file (node.pub.toml) and a data
+    /// directory with a new incarnation, the random identifier of this installation. An existing node is never
+    /// overwritten.
+    ///
+    /// For a new network, give the public file to the person who assembles the genesis. To join a running network, have
+    /// an administrator pass it to `quipu node add`. In both cases, copy the network's genesis.toml into the directory
+    /// before you run the node.
     Init(Init),
-    /// Run a node from its directory until SIGTERM or SIGINT; SIGHUP reloads TLS certificates, tokens and the log
-    /// filter
+    /// Run a node in the foreground
+    ///
+    /// Opens the node directory, connects to the other nodes and serves clients. Logs go to standard error. A node that
+    /// is not a member yet waits until it is added. A node that is new or far behind may first download a snapshot of
+    /// the state.
+    ///
+    /// SIGTERM and SIGINT stop the node; a leader first tries to transfer leadership. SIGHUP reloads the TLS
+    /// certificates, tokens and log filter. Other changes to node.toml take effect at the next start.
     Run {
         /// The node's directory, which must contain the network's genesis.toml
         #[arg(long)]
@@ -47,11 +61,15 @@ enum Command {
         /// Passphrase of the node's key, if the key is encrypted
         #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
         passphrase: Option<String>,
-        /// Log filter, overrides the configuration (e.g. info, quipu_node=debug)
+        /// Log filter, such as info or info,quipu_node=debug; overrides `log` in node.toml
         #[arg(long, env = "QUIPU_LOG")]
         log: Option<String>,
     },
-    /// Generate the node's next key; then register it with the network using `quipu node rotate`
+    /// Generate the node's next key, the first step of a key rotation
+    ///
+    /// Writes the new key to node.next.key and its public file to node.next.pub.toml. The node may be running. It keeps
+    /// using its current key until an administrator registers the public file with `quipu node rotate`, and then
+    /// switches to the new key automatically.
     Rotate {
         /// The node's directory
         #[arg(long)]
@@ -63,17 +81,33 @@ enum Command {
         #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
         passphrase: Option<String>,
     },
-    /// Force recovery after permanent loss of quorum: continue from this node's chain, with the approval of the
-    /// network's organisations
+    /// Force recovery after a permanent loss of quorum
+    ///
+    /// Makes this node the only voter, and continues the network from its copy of the chain. Committed blocks that this
+    /// node does not have are lost. The node must be stopped, and the command refuses to proceed if a quorum is still
+    /// reachable.
+    ///
+    /// Run it with only --dir to compare the surviving nodes. On the node with the most recent chain, write a recovery
+    /// request with --request, have the organisations sign it with `quipu request sign`, and apply it with --signed.
+    /// Only that last step changes the chain.
     Recover(Recover),
     /// Inspect a node's configuration
+    ///
+    /// The configuration is the file node.toml in the node's directory. To change it, edit the file, check it with
+    /// `quipu-node config check` and restart the node.
     Config {
         #[command(subcommand)]
         command: ConfigCommand,
     },
     /// Print a shell completion script
+    ///
+    /// Writes the script to standard output. Save it in your shell's completion directory, or source it from the
+    /// shell's startup file.
     Completions(Completions),
     /// Print the man page, or write one for each command into a directory
+    ///
+    /// The pages are in roff format and are generated from this help text. Without --dir, the page for quipu-node
+    /// itself goes to standard output.
     Man(Man),
 }
 
@@ -101,7 +135,11 @@ struct Init {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Check the configuration, key, genesis and incarnation in a node directory without starting the node
+    /// Check a node directory without starting the node
+    ///
+    /// Validates node.toml and the TLS certificates that it names, the node's key, genesis.toml and the incarnation, as
+    /// `quipu-node run` does at startup. On success, prints the node's network and listen address. It does not open the
+    /// store or any port, so it is safe to use while the node is running.
     Check {
         /// The node's directory
         #[arg(long)]
@@ -113,10 +151,10 @@ enum ConfigCommand {
 }
 
 impl Cli {
-    /// Does what was asked.
+    /// Runs the subcommand.
     ///
     /// # Errors
-    /// What went wrong, to what, and what to do.
+    /// If the subcommand fails. The message is meant for the operator.
     pub(crate) fn run(self) -> anyhow::Result<()> {
         match self.command {
             Command::Init(init) => init.run(),
@@ -130,7 +168,7 @@ impl Cli {
                 let file = dir.join(NEXT_PUBLIC_FILE);
                 say(&format!(
                     "next key     {}\npublic file  {}\n\
-                     Now `quipu node rotate {} {}`; the node takes the key over by itself.",
+                     Next, run `quipu node rotate {} {}`; the node then switches to the new key automatically.",
                     public.key,
                     file.display(),
                     public.name,
@@ -172,7 +210,7 @@ impl Init {
         } = self;
         let listen = listen
             .or_else(|| init::listen_on(&address))
-            .with_context(|| format!("--address {address}: give host:port, for example node1.example.org:7400"))?;
+            .with_context(|| format!("--address {address}: expected host:port, for example node1.example.org:7400"))?;
         let mut config = init::usual(listen);
         config.operations.listen = operations.or(config.operations.listen);
         let wish = init::Wish {
@@ -184,8 +222,8 @@ impl Init {
         };
         let public = init::init_with(&wish, &config)?;
         say(&format!(
-            "node '{}' made in {}\nkey          {}\nincarnation  {}\npublic file  {}\n\
-             Hand the public file to whoever assembles the genesis, and put genesis.toml into the directory.",
+            "node '{}' created in {}\nkey          {}\nincarnation  {}\npublic file  {}\n\
+             Send the public file to the person who assembles the genesis, then copy genesis.toml into the directory.",
             public.name,
             wish.dir.display(),
             public.key,
@@ -197,7 +235,7 @@ impl Init {
 
 fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> anyhow::Result<()> {
     signals::ignore_harmless();
-    let runtime = network::runtime().context("the runtime could not be started")?;
+    let runtime = network::runtime().context("cannot start the async runtime")?;
     // Before the configuration is read, so that no later change to it is missed.
     let hangups = runtime.block_on(async { signals::hangups() })?;
     let mut prepared = start::prepare(dir, passphrase)?;
@@ -206,7 +244,7 @@ fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> an
     let reloader = Reloader::attach(&mut prepared, logs.clone(), log)?;
     runtime.spawn(signals::reload_on(hangups, reloader));
     if let Err(error) = rlimit::increase_nofile_limit(OPEN_FILES) {
-        tracing::warn!(%error, "the limit of open files could not be raised");
+        tracing::warn!(%error, "cannot raise the limit on open files");
     }
     let ended = runtime.block_on(async {
         let stop = signals::stop()?;
@@ -215,15 +253,15 @@ fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> an
     runtime.shutdown_timeout(std::time::Duration::from_secs(2));
     match ended? {
         Ended::Stopped => {
-            tracing::info!("the node has stopped");
+            tracing::info!("node stopped");
             Ok(())
         }
         Ended::BeginsAgain => Err(begin_again()),
     }
 }
 
-/// Puts the program in its own place, as it was called: nothing of this run is left, and its process id stays. Returns
-/// only where that fails.
+/// Re-executes the program with the same arguments, which discards all state but keeps the process id. Returns only if
+/// `exec` fails.
 fn begin_again() -> anyhow::Error {
     use std::os::unix::process::CommandExt as _;
     logs::flush();
@@ -231,7 +269,7 @@ fn begin_again() -> anyhow::Error {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_else(|| "quipu-node".into());
     let mut again = std::process::Command::new("/proc/self/exe");
-    anyhow::Error::from(again.arg0(name).args(arguments).exec()).context("the node could not begin again")
+    anyhow::Error::from(again.arg0(name).args(arguments).exec()).context("cannot restart the node")
 }
 
 /// Bypasses the log filter, because a mistyped filter would hide the warning about itself.
@@ -242,17 +280,17 @@ fn print_warnings(config: &ConfigFile) {
 }
 
 fn say(text: &str) -> anyhow::Result<()> {
-    writeln!(io::stdout().lock(), "{text}").context("stdout cannot be written to")
+    writeln!(io::stdout().lock(), "{text}").context("cannot write to stdout")
 }
 
-/// Tells on stderr what went wrong.
+/// Prints the error to stderr, and returns the exit code for failure.
 #[must_use]
 pub(crate) fn report(error: &anyhow::Error) -> ExitCode {
     logs::print_line(&format!("quipu-node: {}", told(error)));
     ExitCode::FAILURE
 }
 
-/// An error with its causes; those that it tells itself are not told again.
+/// Formats an error with its causes, omitting those that its message already includes.
 fn told(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {

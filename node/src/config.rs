@@ -1,6 +1,7 @@
-//! Keeps the node's configuration: a TOML file beside the node's key, every field checked before anything starts.
+//! The node's configuration file, `node.toml`, and the names of the files in a node directory.
 //!
-//! Order: flag, environment, file, default. Unknown fields are errors: a mistyped name must not be ignored.
+//! Every field is validated before the node starts. A flag takes precedence over the environment, then the file, then
+//! the default. Unknown fields are errors, so that a mistyped name is not silently ignored.
 
 mod extra;
 mod text;
@@ -22,25 +23,25 @@ use crate::http;
 use crate::operations::Operations;
 use crate::scrub::Pace;
 
-/// Name of the configuration in a node's directory.
+/// Name of the configuration file in a node directory.
 pub const CONFIG_FILE: &str = "node.toml";
-/// Name of the node's key.
+/// Name of the file with the node's secret key.
 pub const KEY_FILE: &str = "node.key";
-/// Name of the key that is to follow it, where one was made.
+/// Name of the file with the node's next secret key. It exists only during a key rotation.
 pub const NEXT_KEY_FILE: &str = "node.next.key";
-/// Name of its public half, for the change of membership.
+/// Name of the public file for the next key, which `quipu node rotate` takes.
 pub const NEXT_PUBLIC_FILE: &str = "node.next.pub.toml";
-/// Name of the network's genesis.
+/// Name of the network's genesis file.
 pub const GENESIS_FILE: &str = "genesis.toml";
-/// Name of the directory with the chain.
+/// Name of the subdirectory that contains the store.
 pub const DATA_DIR: &str = "data";
-/// Name of the node's public half, for the genesis.
+/// Name of the node's public file, which goes into the genesis or a membership change.
 pub const PUBLIC_FILE: &str = "node.pub.toml";
-/// Longest configuration file, bytes.
+/// Maximum size of the configuration file, in bytes.
 const MAX_CONFIG_BYTES: u64 = 64 * 1024;
 const MIB: usize = 1024 * 1024;
 
-/// `node.toml`.
+/// The contents of `node.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConfigFile {
@@ -49,40 +50,41 @@ pub struct ConfigFile {
     /// Log filter, as in `RUST_LOG`. `run` and `config check` warn about a mistyped level such as `warning`.
     #[serde(default = "default_log")]
     pub log: String,
-    /// `text` or `json`.
+    /// Log format: `text` or `json`.
     #[serde(default)]
     pub log_format: LogFormat,
     /// Maximum number of concurrent client connections.
     #[serde(default = "default_max_clients")]
     pub max_clients: usize,
-    /// Memory.
+    /// Memory limits of the store.
     #[serde(default)]
     pub memory: Memory,
-    /// The disk under the store.
+    /// Free-space limit and background checks for corruption.
     #[serde(default)]
     pub disk: Disk,
-    /// How blocks are executed.
+    /// Parallelism of block execution.
     #[serde(default)]
     pub execution: Execution,
     /// Addresses of other nodes, each as `KEY@host:port`. One with the key of a known node is dialled in addition to
     /// that node's address in the chain. All are asked for the membership if this node is new to the network.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub contacts: Vec<Contact>,
-    /// Copies of the store.
+    /// Where backups are written.
     #[serde(default)]
     pub backup: Backup,
-    /// How much of the past the node fetches and keeps.
+    /// State sync and retention of old blocks.
     #[serde(default)]
     pub history: History,
-    /// The HTTP API and the explorer; none where the section is left away.
+    /// The HTTP API and the explorer. Both are disabled if the section is omitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<http::settings::Settings>,
-    /// What operators can ask over HTTP.
+    /// The admin server, which serves health checks, metrics and the log filter over HTTP.
     #[serde(default)]
     pub operations: Operations,
 }
 
-/// A node as it is written down by hand. It is asked who takes part now; nothing else is believed of it.
+/// A node's key and address from `contacts`, written as `KEY@host:port`. It is used only to reach that node and to ask
+/// it for the current membership; listing it grants it no rights.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Contact {
@@ -91,7 +93,7 @@ pub struct Contact {
 }
 
 impl Contact {
-    /// As clients reach it.
+    /// The endpoint that a client dials. Its slot is a placeholder, and its name is the address.
     #[must_use]
     pub fn endpoint(&self) -> Endpoint {
         Endpoint {
@@ -107,7 +109,11 @@ impl TryFrom<String> for Contact {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let wrong = || format!("'{text}' is no contact: write KEY@host:port, the key as `quipu node list` shows it");
+        let wrong = || {
+            format!(
+                "'{text}' is not a valid contact: expected KEY@host:port, with the key as shown by `quipu node list`"
+            )
+        };
         let (key, address) = text.split_once('@').ok_or_else(wrong)?;
         let key = key.parse().map_err(|_| wrong())?;
         let address = address.to_owned();
@@ -121,14 +127,14 @@ impl From<Contact> for String {
     }
 }
 
-/// How logs are written.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -232,34 +238,34 @@ fn default_max_clients() -> usize {
 /// Why a configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The directory is not a node's.
-    #[error("{dir} is not a node's directory: it has no {CONFIG_FILE}; make one with `quipu-node init`")]
+    /// The directory has no configuration file.
+    #[error("{dir} is not a node's directory: it has no {CONFIG_FILE}; create one with `quipu-node init`")]
     NoConfig {
-        /// The directory.
+        /// The directory that was given.
         dir: PathBuf,
     },
-    /// A file cannot be read.
+    /// The configuration file cannot be read.
     #[error("{path}: {source}")]
     Read {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// A file is far too long.
-    #[error("{path} has {length} bytes, a configuration has at most {MAX_CONFIG_BYTES}")]
+    /// The configuration file exceeds the size limit.
+    #[error("{path} is {length} bytes long, but a configuration file may have at most {MAX_CONFIG_BYTES}")]
     TooLong {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// Its length.
+        /// The size of the file, in bytes.
         length: u64,
     },
-    /// A field is wrong.
+    /// The file has a syntax error or an invalid field.
     #[error("{path}: {message}")]
     Invalid {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// Where and what.
+        /// The line or field, and what is wrong with it.
         message: String,
     },
 }
@@ -292,7 +298,7 @@ pub fn read_all(dir: &Path) -> Result<(ConfigFile, ExtraSections), ConfigError> 
 }
 
 impl ConfigFile {
-    /// The usual configuration for an address.
+    /// The default configuration for the UDP address `listen`, with the HTTP API and the admin server disabled.
     #[must_use]
     pub fn new(listen: SocketAddr) -> Self {
         Self {
@@ -311,13 +317,13 @@ impl ConfigFile {
         }
     }
 
-    /// Bytes that must be free.
+    /// The minimum free disk space, in bytes.
     #[must_use]
     pub const fn min_free(&self) -> u64 {
         self.disk.min_free_mib << 20
     }
 
-    /// How fast the scrubber may go.
+    /// The scrubber's rate limit.
     #[must_use]
     pub const fn scrub(&self) -> Pace {
         Pace::of(self.disk.scrub_mib_per_second << 20)
@@ -337,19 +343,17 @@ impl ConfigFile {
         text::log_level_warning(&self.log).into_iter().collect()
     }
 
-    /// The file's text.
+    /// Serialises the configuration as the text of `node.toml`.
     ///
     /// # Panics
     /// Never: every field has a TOML form.
     #[must_use]
     pub fn to_toml(&self) -> String {
         let body = toml::to_string(self).unwrap_or_default();
-        format!(
-            "# Configuration of a Quipu node. `quipu-node config check` reads it without starting anything.\n{body}"
-        )
+        format!("# Configuration of a Quipu node. Validate it with `quipu-node config check`.\n{body}")
     }
 
-    /// How the store is tuned.
+    /// The store options, with the configured memory limits.
     #[must_use]
     pub fn store(&self) -> StoreOptions {
         StoreOptions {
@@ -361,34 +365,34 @@ impl ConfigFile {
 
     fn check(&self) -> Result<(), String> {
         if self.max_clients == 0 {
-            return Err("max_clients: 0 clients could connect; give at least 1".to_owned());
+            return Err("max_clients: must be at least 1, or no client could connect".to_owned());
         }
         if !(8..=1024 * 1024).contains(&self.memory.cache_mib) {
-            return Err("memory.cache_mib: give 8 to 1048576".to_owned());
+            return Err("memory.cache_mib: must be between 8 and 1048576".to_owned());
         }
         if !(8..=1024 * 1024).contains(&self.memory.write_buffers_mib) {
-            return Err("memory.write_buffers_mib: give 8 to 1048576".to_owned());
+            return Err("memory.write_buffers_mib: must be between 8 and 1048576".to_owned());
         }
         let buffers = u64::try_from(self.memory.write_buffers_mib).unwrap_or(u64::MAX);
         if (1..buffers).contains(&self.disk.min_free_mib) {
             return Err(format!(
-                "disk.min_free_mib: what is in memory must still fit on the disk; give {buffers} or more \
-                 (memory.write_buffers_mib), or 0 for no floor"
+                "disk.min_free_mib: must be at least {buffers} (memory.write_buffers_mib), so that the \
+                     write buffers can still be flushed, or 0 to disable the limit"
             ));
         }
         if self.disk.min_free_mib > 1024 * 1024 {
-            return Err("disk.min_free_mib: give 0 to 1048576".to_owned());
+            return Err("disk.min_free_mib: must be between 0 and 1048576".to_owned());
         }
         if self.disk.scrub_mib_per_second > 1024 * 1024 {
-            return Err("disk.scrub_mib_per_second: give 0 to 1048576".to_owned());
+            return Err("disk.scrub_mib_per_second: must be between 0 and 1048576".to_owned());
         }
         if self.backup.dir.as_os_str().is_empty() || self.backup.dir.starts_with(DATA_DIR) {
             return Err(format!(
-                "backup.dir: give a folder outside of '{DATA_DIR}', which is the store's own"
+                "backup.dir: must be a directory outside '{DATA_DIR}', which is reserved for the store"
             ));
         }
         if self.execution.threads > 256 {
-            return Err("execution.threads: give 1 to 256, or 0 for one for every two cores".to_owned());
+            return Err("execution.threads: must be between 1 and 256, or 0 for one thread per two cores".to_owned());
         }
         if let Some(http) = &self.http {
             http.check()?;
@@ -400,7 +404,7 @@ impl ConfigFile {
             && http.port() != 0
         {
             return Err(format!(
-                "operations.listen: {operations} is that of [http]; give another port"
+                "operations.listen: {operations} is already used by [http]; choose another port"
             ));
         }
         tracing_subscriber::EnvFilter::try_new(&self.log).map_err(|error| format!("log: {error}"))?;

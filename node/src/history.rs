@@ -1,8 +1,8 @@
-//! Keeps the fetching of what happened before this node came, while it takes part already: blocks, their results, the
-//! index of transactions and the histories of keys.
+//! Backfill of the blocks below a snapshot, with their results, transaction index entries and key history.
 //!
-//! Invariants: it goes down from the oldest block that is here, so that what is known is known from one height on; it
-//! rests as long as it works; nobody whom it asks is believed. Leaves judging to `quipu_ledger::snapshot`.
+//! It runs in the background while the node is active. It works downwards from the oldest local block, so the history
+//! is always complete from some height onwards. After each batch it sleeps for as long as the batch took. Peers are not
+//! trusted: the ledger crate verifies every block before it is stored.
 
 use std::sync::Arc;
 use std::thread;
@@ -19,48 +19,48 @@ use crate::scrub;
 use crate::status::SharedStatus;
 use crate::suppliers::Suppliers;
 
-/// How long it rests when nobody could help.
+/// Pause before the peers are tried again, after none of them could supply blocks.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// Who fetches.
+/// Downloads the blocks that state sync skipped.
 pub struct Historian {
-    /// Where it goes.
+    /// The store to backfill.
     pub store: Store,
-    /// Whom it can ask.
+    /// The current membership, which lists the peers to download from.
     pub members: Members,
-    /// This node.
+    /// This node's slot.
     pub slot: Slot,
-    /// Its key.
+    /// The key with which this node authenticates to peers.
     pub key: SecretKey,
-    /// Shows how far it is.
+    /// The node's status, in which progress is published.
     pub status: Arc<SharedStatus>,
 }
 
 impl Historian {
-    /// Fetches until nothing is missing.
+    /// Downloads blocks until none is missing or the store fails.
     pub fn run(&self) {
         scrub::be_least_urgent();
         let Some(total) = self.store.gap().map(|gap| gap.last.height) else {
             return;
         };
-        tracing::info!(below = %total, "the node fetches what happened before it came");
+        tracing::info!(below = %total, "backfilling blocks below the snapshot");
         while self.store.gap().is_some() {
-            // Who takes part may have changed since the last round.
+            // The membership may have changed since the last round.
             let membership = self.members.now();
             let suppliers = Suppliers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key);
             if let Ok(suppliers) = suppliers
                 && let Err(error) = self.round(suppliers, total.get())
             {
-                tracing::error!(%error, "the history cannot be written; the next start goes on with it");
+                tracing::error!(%error, "cannot store backfilled blocks; backfill resumes at the next start");
                 return;
             }
             thread::sleep(PAUSE);
         }
         self.status.set(|node| node.arriving = None);
-        tracing::info!("the node has all of the chain");
+        tracing::info!("backfill complete; the node has the whole chain");
     }
 
-    /// Asks one after the other, until nothing is missing or none of them can help.
+    /// Downloads from one peer at a time, until no block is missing or every peer has failed in a row.
     fn round(&self, mut suppliers: Suppliers, total: u64) -> Result<(), StoreError> {
         let mut past = Past::new(self.store.clone());
         let (mut in_vain, mut giver) = (0, None);
@@ -83,7 +83,7 @@ impl Historian {
                 Ok(()) => in_vain = 0,
                 Err(ArrivalError::Deceit(deceit)) => suppliers.blame(&deceit, next),
                 Err(ArrivalError::Store(error)) => return Err(error),
-                Err(error) => tracing::error!(%error, "a piece of the history was not taken"),
+                Err(error) => tracing::error!(%error, "cannot add a batch of backfilled blocks"),
             }
             thread::sleep(begun.elapsed());
         }

@@ -1,8 +1,8 @@
-//! Keeps the state image that this node offers to others: taken when one is asked for, dropped when nobody has asked
-//! for a while.
+//! The snapshot server, which offers a snapshot of this node's state to peers in state sync.
 //!
-//! Invariants: there is one at a time, for all who ask; one slow thread reads it, so that it costs the node no more
-//! than that, however many ask. Leaves who may ask to `client_service`, what an image is to `quipu_ledger::snapshot`.
+//! A snapshot is created on the first request, and released once it is idle. All peers share one snapshot, and one
+//! low-priority thread reads it, so the cost does not grow with the number of peers. The client service authorises
+//! requests, and the ledger crate defines the snapshot format.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
@@ -19,37 +19,38 @@ use crate::client_protocol::{Answer, Supply, Unavailable};
 use crate::client_service::AWAIT_WAIT;
 use crate::scrub;
 
-/// An image that nobody asks for is dropped after so long: the database keeps for it what was overwritten since.
+/// An idle snapshot is released after this time, because it makes RocksDB retain overwritten values.
 const UNUSED: Duration = Duration::from_secs(60);
-/// Most questions that wait.
+/// Maximum number of queued requests.
 const WAITING: usize = 64;
 
-/// Offers state images. Cheap to clone.
+/// Serves state snapshots. Cheap to clone.
 #[derive(Clone)]
 pub struct Images(Arc<Inner>);
 
 struct Inner {
     store: Store,
     key: SecretKey,
-    /// To the thread that has the image, where there is one.
+    /// The request queue of the snapshot thread, if one has been started. The thread may have exited since.
     asks: Mutex<Option<Sender<Ask>>>,
 }
 
-/// A question: for the manifest, or for the chunk of a hash.
+/// A request for the chunk with the given hash, or for the manifest if `chunk` is `None`.
 struct Ask {
     chunk: Option<Hash>,
     answer: oneshot::Sender<Answer>,
 }
 
 impl Images {
-    /// Of the state in `store`, signed with the node's `key`.
+    /// Creates a server for the state in `store`. It signs manifests with the node's `key`.
     #[must_use]
     pub fn new(store: Store, key: SecretKey) -> Self {
         let asks = Mutex::new(None);
         Self(Arc::new(Inner { store, key, asks }))
     }
 
-    /// The manifest, or a chunk of the image; [`Supply::Later`] while it is being taken.
+    /// Responds with the chunk that has this hash, or with the manifest if `chunk` is `None`. The response is
+    /// [`Supply::Later`] if the snapshot is not ready in time.
     pub async fn answer(&self, chunk: Option<Hash>) -> Answer {
         let (answer, answered) = oneshot::channel();
         if !self.ask(Ask { chunk, answer }) {
@@ -61,7 +62,8 @@ impl Images {
         }
     }
 
-    /// Hands a question to the thread that has the image, and begins one where there is none.
+    /// Queues a request for the snapshot thread, and spawns the thread if it is not running. Returns false if the queue
+    /// is full or the thread cannot be spawned.
     fn ask(&self, ask: Ask) -> bool {
         let mut asks = self.0.asks.lock().unwrap_or_else(PoisonError::into_inner);
         let ask = match asks.as_ref() {
@@ -78,7 +80,7 @@ impl Images {
             .name("image".to_owned())
             .spawn(move || inner.serve(&queue));
         if let Err(error) = begun {
-            tracing::error!(%error, "no thread could be started for a state image");
+            tracing::error!(%error, "cannot start the snapshot thread");
             return false;
         }
         let sent = sender.try_send(ask).is_ok();
@@ -88,25 +90,25 @@ impl Images {
 }
 
 impl Inner {
-    /// Takes an image and answers until nobody asks any more.
+    /// Creates a snapshot and serves requests until it is idle.
     fn serve(&self, asks: &Receiver<Ask>) {
         scrub::be_least_urgent();
         let image = match Image::take(&self.store) {
             Ok(Some(image)) => image,
-            Ok(None) => return refuse(asks, "the state is larger than an image can be"),
+            Ok(None) => return refuse(asks, "the state exceeds the maximum size of a snapshot"),
             Err(error) => return refuse(asks, &error.to_string()),
         };
         let signed = image.manifest().clone().sign(&self.key);
         let (height, chunks) = (signed.manifest.height, signed.manifest.chunks.len());
-        tracing::info!(%height, chunks, "a state image was taken for a node that is behind");
+        tracing::info!(%height, chunks, "created a state snapshot for a lagging peer");
         while let Ok(Ask { chunk, answer }) = asks.recv_timeout(UNUSED) {
             let found = found(&image, &signed, chunk).unwrap_or_else(|error| {
-                tracing::error!(%error, "a state image could not be read");
+                tracing::error!(%error, "cannot read the state snapshot");
                 Answer::Unavailable(Unavailable::Store(error.to_string()))
             });
             let _gone = answer.send(found);
         }
-        tracing::info!(%height, "the state image is dropped");
+        tracing::info!(%height, "released the idle state snapshot");
     }
 }
 
@@ -119,7 +121,7 @@ fn found(image: &Image<'_>, signed: &SignedManifest, chunk: Option<Hash>) -> Res
 }
 
 fn refuse(asks: &Receiver<Ask>, reason: &str) {
-    tracing::error!(reason, "no state image can be taken");
+    tracing::error!(reason, "cannot create a state snapshot");
     for Ask { answer, .. } in asks.try_iter() {
         let _gone = answer.send(Answer::Unavailable(Unavailable::Store(reason.to_owned())));
     }

@@ -1,8 +1,8 @@
-//! Keeps how a node's directory begins: its key, its incarnation, its configuration, and the public file for the
-//! genesis.
+//! Creation of a node directory: the key, incarnation, configuration and public file. Also the files of a key rotation.
 //!
-//! Invariant: nothing that exists is replaced. The incarnation is marked as used once a store was made under it, so an
-//! emptied data directory is never taken for the one that promised something before.
+//! Creating a directory never replaces an existing file. The incarnation is marked as used once a store exists for it,
+//! so a node that has lost its store cannot start empty under an identity that has already voted or acknowledged
+//! blocks.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -19,107 +19,108 @@ use crate::config::{CONFIG_FILE, ConfigFile, DATA_DIR, KEY_FILE, NEXT_KEY_FILE, 
 use crate::http::settings::Settings;
 use crate::staging::Staging;
 
-/// So far above its own port operators ask a node, where nothing else is wished.
+/// The default port of the admin server is the node's port plus this offset.
 const OPERATIONS_ABOVE: u16 = 100;
 /// Name of the file with the incarnation, in the data directory.
 pub const INCARNATION_FILE: &str = "incarnation.toml";
 
-/// What `init` is told.
+/// The arguments of [`init`].
 #[derive(Clone, Debug)]
 pub struct Wish {
-    /// The directory to make, or an existing one to fill.
+    /// The directory to create, or an existing one to fill.
     pub dir: PathBuf,
     /// The node's name, unique in the network.
     pub name: String,
-    /// `host:port` under which the others reach it.
+    /// The `host:port` at which other nodes reach this node.
     pub address: String,
-    /// Where it listens.
+    /// The UDP address to listen on.
     pub listen: SocketAddr,
-    /// Encrypts the key, if given.
+    /// The passphrase that encrypts the key file. Without one, the key is stored unencrypted.
     pub passphrase: Option<String>,
 }
 
-/// Why a directory could not be made, or is not what it should be.
+/// Why a node directory could not be created, updated or read.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
-    /// There is a node already.
-    #[error("{dir} holds a node already; nothing was changed. Choose another directory")]
+    /// The directory already contains a node.
+    #[error("{dir} already contains a node; nothing was changed. Choose another directory")]
     Exists {
-        /// The directory.
+        /// The target directory.
         dir: PathBuf,
     },
     /// A file could not be read or written.
     #[error("{path}: {source}")]
     File {
-        /// Which.
+        /// The file or directory concerned.
         path: PathBuf,
-        /// Why.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// No key could be drawn or written.
+    /// The key file could not be written.
     #[error(transparent)]
     Key(#[from] key_file::KeyFileError),
-    /// The system gave no randomness.
-    #[error("the system gave no randomness: {0}")]
+    /// The operating system's random number generator failed.
+    #[error("cannot get random bytes from the operating system: {0}")]
     Random(String),
-    /// The public file could not be written.
-    #[error("the public file could not be written: {0}")]
+    /// The public file could not be read or written.
+    #[error("cannot read or write the public file: {0}")]
     Public(String),
-    /// The incarnation cannot be read.
+    /// The incarnation file is malformed.
     #[error("{path} is not an incarnation file: {message}")]
     NotAnIncarnation {
-        /// Which.
+        /// The path of the incarnation file.
         path: PathBuf,
-        /// Why.
+        /// What is wrong with its contents.
         message: String,
     },
-    /// The data directory was emptied, or never made by `init`.
+    /// The data directory was emptied, or was not created by `init`.
     #[error(
-        "{path} does not exist: this data directory was not made by `quipu-node init`, or was emptied. A node does not \
-         begin again in an empty directory; make a new one with `quipu-node init` and have it added to the network"
+        "{path} does not exist: this data directory was emptied, or was not created by `quipu-node init`. A \
+             node cannot restart with an empty data directory; create a new node with `quipu-node init` and \
+             have it added to the network"
     )]
     NoIncarnation {
-        /// Which.
+        /// The path of the missing incarnation file.
         path: PathBuf,
     },
 }
 
-/// The incarnation file.
+/// The contents of the incarnation file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct IncarnationFile {
-    /// Version of this file.
+    /// The file format version.
     format: u32,
-    /// Thirty-two hex digits.
+    /// The incarnation, as 32 hex digits.
     incarnation: String,
-    /// Whether a store was made under it.
+    /// Whether a store has been created for this incarnation.
     used: bool,
 }
 
-/// The configuration of a node that listens there: people and programs of this machine reach it over HTTP as well.
+/// The configuration that `init` writes: the defaults, plus the HTTP API and the admin server on loopback.
 #[must_use]
 pub fn usual(listen: SocketAddr) -> ConfigFile {
     let port = listen.port();
     let mut config = ConfigFile::new(listen);
-    // TCP has ports of its own: with the number of the UDP port, nodes on one machine do not meet there either.
+    // TCP and UDP ports are separate. Reusing the UDP port number avoids clashes between nodes on one machine.
     config.http = Some(Settings::local(port));
     let above = port.checked_add(OPERATIONS_ABOVE);
     config.operations.listen = above.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     config
 }
 
-/// Makes a node's directory, with the usual configuration, and answers with its public half.
+/// Creates a node directory with the default configuration, and returns the node's public file.
 ///
 /// # Errors
-/// [`InitError`]; an existing node is left as it is.
+/// Returns an [`InitError`]. An existing node is left unchanged.
 pub fn init(wish: &Wish) -> Result<NodeFile, InitError> {
     init_with(wish, &usual(wish.listen))
 }
 
-/// [`init`], with this configuration.
+/// Like [`init`], but writes the given configuration.
 ///
 /// # Errors
-/// As [`init`].
+/// The same as for [`init`].
 pub fn init_with(wish: &Wish, config: &ConfigFile) -> Result<NodeFile, InitError> {
     let dir = &wish.dir;
     let failed = |source| InitError::File {
@@ -129,7 +130,7 @@ pub fn init_with(wish: &Wish, config: &ConfigFile) -> Result<NodeFile, InitError
     if dir.join(CONFIG_FILE).exists() {
         return Err(InitError::Exists { dir: dir.clone() });
     }
-    // This takes back the key of an interrupted attempt.
+    // This rolls back an interrupted attempt, so its key file does not fail the check below.
     let staging = Staging::begin(dir).map_err(failed)?;
     if dir.join(KEY_FILE).exists() {
         return Err(InitError::Exists { dir: dir.clone() });
@@ -169,11 +170,11 @@ pub(crate) fn stage(staging: &Staging, wish: &Wish, config: &ConfigFile) -> Resu
     Ok(public)
 }
 
-/// Makes the key that is to follow the one in use, and answers with the public half for `quipu node rotate`. The
-/// address becomes `address`, where that is given.
+/// Generates the node's next key, and returns the public file for `quipu node rotate`. If `address` is given, it
+/// replaces the node's address in that file.
 ///
 /// # Errors
-/// [`InitError`]; a next key that is there already is left as it is.
+/// Returns an [`InitError`]. An existing next key is left unchanged.
 pub fn next_key(dir: &Path, address: Option<String>, passphrase: Option<&str>) -> Result<NodeFile, InitError> {
     let unreadable = |error: ReadError| InitError::Public(error.to_string());
     let now = NodeFile::read(&dir.join(PUBLIC_FILE)).map_err(unreadable)?;
@@ -190,10 +191,10 @@ pub fn next_key(dir: &Path, address: Option<String>, passphrase: Option<&str>) -
     Ok(public)
 }
 
-/// The chain knows this node by its next key: that becomes the key in use, and the old one is gone.
+/// Replaces the current key and public file with the next ones. Call it once the membership lists the next key.
 ///
 /// # Errors
-/// Where the files cannot be moved; done again, it ends the same.
+/// If the files cannot be renamed. The function is idempotent, so it can be retried.
 pub fn adopt_next_key(dir: &Path) -> Result<(), InitError> {
     for (from, to) in [(NEXT_KEY_FILE, KEY_FILE), (NEXT_PUBLIC_FILE, PUBLIC_FILE)] {
         let (from, to) = (dir.join(from), dir.join(to));
@@ -231,10 +232,10 @@ fn public_half(name: &str, address: &str, key: PublicKey, incarnation: Incarnati
     }
 }
 
-/// The incarnation of a data directory, and whether a store was made under it.
+/// Reads the incarnation of a data directory, and whether a store has been created for it.
 ///
 /// # Errors
-/// Where there is none: the directory is not that of a node, or was emptied.
+/// If the incarnation file is missing, unreadable or malformed.
 pub fn read_incarnation(data: &Path) -> Result<(Incarnation, bool), InitError> {
     let path = data.join(INCARNATION_FILE);
     let text = match fs::read_to_string(&path) {
@@ -248,17 +249,17 @@ pub fn read_incarnation(data: &Path) -> Result<(Incarnation, bool), InitError> {
     };
     let file: IncarnationFile = toml::from_str(&text).map_err(|error| not(error.to_string()))?;
     if file.format != 1 {
-        return Err(not(format!("format {} is not known here", file.format)));
+        return Err(not(format!("unsupported format version {}", file.format)));
     }
     let mut bytes = [0; 16];
     hex::decode_to_slice(&file.incarnation, &mut bytes).map_err(|error| not(error.to_string()))?;
     Ok((Incarnation(bytes), file.used))
 }
 
-/// Marks the incarnation as used: from now on a missing store is a lost one.
+/// Marks the incarnation as used. From then on, a missing store is treated as data loss.
 ///
 /// # Errors
-/// Where the file cannot be written.
+/// If the file cannot be written.
 pub fn mark_used(data: &Path, incarnation: Incarnation) -> Result<(), InitError> {
     write_incarnation(data, incarnation, true)
 }

@@ -16,31 +16,32 @@ pub(crate) use self::queue::dropped_lines;
 pub use self::queue::{flush, print_line};
 use crate::config::{ConfigFile, LogFormat};
 
-/// Longest filter, bytes.
+/// Maximum length of a log filter, in bytes.
 pub const MAX_FILTER_BYTES: usize = 1024;
 
-/// Why a filter was not taken.
+/// Why logging could not be started, or a filter could not be applied.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// It is none.
+    /// The filter is invalid.
     #[error(
-        "'{filter}' is no log filter: {message}. Write a level (info), or levels by module (info,quipu_node=debug)"
+        "'{filter}' is not a valid log filter: {message}. Use a level (info), or levels by module \
+             (info,quipu_node=debug)"
     )]
     Filter {
-        /// As it was given, cut to a length that fits into a line.
+        /// The rejected filter, truncated to 80 characters.
         filter: String,
-        /// What is wrong.
+        /// What is wrong with the filter.
         message: String,
     },
-    /// The process has logs already.
-    #[error("logs could not be set up: {0}")]
+    /// Logging was already started, or its thread or subscriber failed.
+    #[error("cannot set up logging: {0}")]
     SetUp(String),
 }
 
-/// Puts a filter in place of the one in force.
+/// Replaces the subscriber's active filter.
 type Reload = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
 
-/// Which logs are written. Cheap to clone; all clones speak of the same logs.
+/// A handle to the process's log filter. Cheap to clone; all clones control the same filter.
 #[derive(Clone)]
 pub struct LogFilter(Arc<Inner>);
 
@@ -109,19 +110,19 @@ impl LogFilter {
         Self(Arc::new(Inner { now, reload }))
     }
 
-    /// The filter in force.
+    /// The text of the active filter.
     #[must_use]
     pub fn now(&self) -> String {
         self.lock().clone()
     }
 
-    /// Puts another in its place, until it is changed again or the process ends.
+    /// Replaces the active filter. The change is not saved to the configuration file.
     ///
     /// # Errors
-    /// Where it is none: the one in force stays.
+    /// If the filter is invalid. The active filter is then unchanged.
     pub fn set(&self, text: &str) -> Result<(), LogError> {
         let filter = read(text)?;
-        // Held while it is put in place, so that what is told is what holds.
+        // Hold the lock across the reload, so that the stored text always matches the active filter.
         let mut now = self.lock();
         (self.0.reload)(filter).map_err(LogError::SetUp)?;
         text.clone_into(&mut now);

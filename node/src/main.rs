@@ -1,6 +1,7 @@
 //! # quipu-node: the daemon
 //!
-//! Thin: reads the command line, sets up logs and signals, and calls `init`, `start` or the check of a configuration.
+//! A thin binary around the `quipu_node` library: it parses the command line, sets up logging and signal handlers, and
+//! runs the subcommand.
 // tidy(unsafe): `command::signals` ignores two signals through libc; the lint table denies unsafe code elsewhere
 
 mod command;
@@ -9,9 +10,10 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// A node hands blocks and transactions from thread to thread, and frees them in another order than it made them: with
-/// the system's allocator each transaction takes more and more processor time as the heap breaks up. `build.rs` gives
-/// it to RocksDB too. `malloc` stays: what is loaded before the program, as libfaketime, cannot begin with another.
+/// A node passes blocks and transactions between threads, and frees them out of allocation order. With the system
+/// allocator, the heap fragments and the CPU time per transaction keeps growing. `build.rs` makes RocksDB use mimalloc
+/// too. `malloc` itself is not overridden, because preloaded libraries such as libfaketime cannot initialise with
+/// another allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,13 +1,14 @@
-//! Keeps what operators ask a node over HTTP: `[operations]` in `node.toml`.
+//! The admin HTTP server, configured by `[operations]` in `node.toml`.
 //!
-//! | route | answer |
+//! | Route | Response |
 //! | --- | --- |
-//! | `GET /livez`, `/readyz` | 200; or 503 with the part that fails: start it again, or send clients elsewhere |
-//! | `GET /version` | what runs here |
-//! | `GET /metrics` | [`metrics::CATALOGUE`] as OpenMetrics |
-//! | `GET`, `PUT /log` | the log filter; who may change it, says `Guard::may_change` |
+//! | `GET /livez` | 200, or 503 with the failing check if the node should be restarted |
+//! | `GET /readyz` | 200, or 503 with the failing check if clients should use another node |
+//! | `GET /version` | The program's version and store format |
+//! | `GET /metrics` | The metrics in [`metrics::CATALOGUE`], as OpenMetrics text |
+//! | `GET`, `PUT /log` | The log filter. Changing it requires a token or a local connection |
 //!
-//! Invariant: nothing here is on the way of a transaction. Connections, tokens and problems are those of [`http`].
+//! The server is not on the path of a transaction. It reuses the listener, tokens and error format of [`http`].
 
 mod config;
 pub mod health;
@@ -38,31 +39,32 @@ use crate::http::visitors::{Visitor, Visitors};
 use crate::http::{self, HttpError, Proxy, body, listener};
 use crate::logs::{LogFilter, MAX_FILTER_BYTES};
 
-/// Most connections at a time; one address alone gets half of them.
+/// Maximum number of concurrent connections. One client address may use half of them.
 const CONNECTIONS: usize = 128;
-/// Most requests of one address a second.
+/// Maximum number of requests per second from one client address.
 const REQUESTS: u32 = 100;
 
 const NOTHING: Kind = (
     "no_route",
     StatusCode::NOT_FOUND,
-    "There is nothing at this path",
-    "there are /livez, /readyz, /version, /metrics and /log; the ledger is at the address under [http]",
+    "No such route",
+    "this server has /livez, /readyz, /version, /metrics and /log; the ledger API is at the address under \
+         [http]",
 );
 const NO_FILTER: Kind = (
     "log_filter",
     StatusCode::BAD_REQUEST,
-    "That is no log filter",
-    "write a level, like info, or levels by module, like info,quipu_node=debug",
+    "Invalid log filter",
+    "use a level, such as info, or levels by module, such as info,quipu_node=debug",
 );
 
-/// Answers operators until it is dropped.
+/// The running admin server. Dropping it stops the server.
 pub struct Server {
     address: SocketAddr,
     _stops_when_dropped: watch::Sender<bool>,
 }
 
-/// What the answers are made of.
+/// The state shared by the request handlers.
 #[derive(Clone)]
 struct Known {
     health: Health,
@@ -72,10 +74,11 @@ struct Known {
 }
 
 impl Server {
-    /// Listens where the configuration of the node in `dir` says so; nowhere, where it says nothing.
+    /// Starts the server, or returns `None` if `config` has no listen address. Relative paths are resolved against the
+    /// node directory `dir`.
     ///
     /// # Errors
-    /// Where the address cannot be listened on, or certificate and key cannot be used.
+    /// If the address cannot be bound, or the TLS certificate or key cannot be used.
     pub fn start(config: &Operations, dir: &Path, health: Health, logs: LogFilter) -> Result<Option<Self>, HttpError> {
         Self::start_with(config, dir, health, logs, None)
     }
@@ -107,14 +110,14 @@ impl Server {
             router: routes(known),
         };
         tokio::spawn(listener::serve(listener, site, stopped));
-        tracing::info!(%address, "operators can ask");
+        tracing::info!(%address, "admin server listening");
         Ok(Some(Self {
             address,
             _stops_when_dropped: stop,
         }))
     }
 
-    /// Where it listens.
+    /// The address that the server is bound to.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
@@ -135,10 +138,10 @@ fn routes(known: Known) -> Router {
 }
 
 async fn nothing() -> Problem {
-    Problem::new(NOTHING, "operators ask here, not users of the ledger")
+    Problem::new(NOTHING, "this is the admin server, not the ledger API")
 }
 
-/// Before everything else: the caller's pace.
+/// Middleware that applies the per-address rate limit before any handler runs.
 async fn in_time(State(known): State<Known>, visitor: Visitor, request: Request, next: Next) -> Response {
     match known.visitors.count(visitor) {
         Ok(()) => next.run(request).await,
@@ -154,7 +157,7 @@ async fn ready(State(known): State<Known>) -> Response {
     verdict("ready", known.health.ready().await, &known.health.warnings())
 }
 
-/// Yes, or no with the part that fails: for programs that look at the status, and for people.
+/// Builds a health response: 200, or 503 with the failing check and its reason in the JSON body.
 fn verdict(question: &str, answer: Result<(), Failing>, warnings: &[Failing]) -> Response {
     let (status, mut answer) = match answer {
         Ok(()) => (StatusCode::OK, json!({question: true})),
@@ -185,7 +188,7 @@ async fn version() -> Response {
 
 async fn metrics(State(known): State<Known>) -> Result<Response, Problem> {
     let ready = known.health.ready().await;
-    // It reads files and asks the database: not on a thread that moves packets.
+    // Collecting metrics reads files and queries RocksDB, which must not block the network threads.
     let written = tokio::task::spawn_blocking(move || metrics::write(&known.health, &ready)).await;
     let failed = |error: String| Problem::new(INTERNAL, error);
     let text = written.map_err(|error| failed(error.to_string()))?;
@@ -204,7 +207,7 @@ async fn set_filter(State(known): State<Known>, visitor: Visitor, request: Reque
     let before = known.logs.now();
     let set = known.logs.set(text.trim());
     set.map_err(|error| Problem::new(NO_FILTER, error.to_string()))?;
-    tracing::warn!(who, before, now = known.logs.now(), "the log filter was changed");
+    tracing::warn!(who, before, now = known.logs.now(), "log filter changed");
     Ok(filter(State(known)).await)
 }
 

@@ -51,8 +51,8 @@ struct Inner {
 }
 
 impl Reloader {
-    /// Makes the node that is run from `prepared` follow this reloader. `filter_override` is the log filter from the
-    /// command line, which takes precedence over the file.
+    /// Creates a reloader, and shares its credentials with the node that will be run from `prepared`. `filter_override`
+    /// is the log filter from the command line, which takes precedence over the file.
     ///
     /// # Errors
     /// If a certificate or a key cannot be used.

@@ -1,11 +1,11 @@
-//! Fills a directory with new entries, all of them or none.
+//! Atomic population of a directory: either all new entries appear, or none.
 //!
-//! The directory may be prepared: a mount point, a symlink, or a service user's home under a parent that the user
+//! The directory may already exist as a mount point, a symlink, or a service user's home under a parent that the user
 //! cannot write. It is therefore never replaced. The entries are built in a hidden staging directory inside it, and
-//! then renamed into place. The *marker*, by which readers recognise a complete directory, is renamed last.
+//! then renamed into place. The *marker*, a file by which readers recognise a complete directory, is renamed last.
 //!
-//! The names are recorded before the first rename, so the next attempt can take back exactly what an interrupted one
-//! has moved. A lock on the directory tells an interrupted attempt from a running one.
+//! The names are recorded before the first rename, so the next attempt can roll back exactly what an interrupted one
+//! has moved. A lock on the directory distinguishes an interrupted attempt from a running one.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, TryLockError};
@@ -46,7 +46,7 @@ impl Staging {
         let lock = File::open(dir)?;
         // Other errors mean that the file system cannot lock a directory, as on NFS.
         if let Err(TryLockError::WouldBlock) = lock.try_lock() {
-            let text = "another process is writing into it; wait for that to end";
+            let text = "another process is writing to it; wait for that process to finish";
             return Err(io::Error::new(ErrorKind::ResourceBusy, text));
         }
         let staging = Self {
@@ -111,7 +111,8 @@ impl Staging {
         Ok(())
     }
 
-    /// Checks the entries, hands them to their owner and records them. Returns them in the order of publication.
+    /// Checks that the names are free, sets the entries' owner and writes the plan file. Returns the entries in the
+    /// order of publication.
     fn prepare(&self, marker: &str) -> io::Result<Vec<PathBuf>> {
         let mut entries = Vec::new();
         for name in names(&self.path)? {
@@ -141,7 +142,8 @@ impl Staging {
         Ok(entries)
     }
 
-    /// Where an entry is built: in the staging directory beside its place, and so on the same file system.
+    /// The path at which an entry is built: in a staging directory next to its final path, and so on the same file
+    /// system.
     fn staged(&self, entry: &Path) -> PathBuf {
         let staging = self.dir.join(entry).with_file_name(STAGING_DIR);
         staging.join(entry.file_name().unwrap_or_default())
@@ -153,7 +155,7 @@ impl Staging {
         sync(self.dir.join(entry).parent().unwrap_or(&self.dir))
     }
 
-    /// Takes back a publication that did not reach its marker, and removes the staging directories.
+    /// Rolls back a publication that did not reach its marker, and removes the staging directories.
     fn clear(&self) -> io::Result<()> {
         if !exists(&self.path)? {
             return Ok(());
@@ -190,7 +192,7 @@ impl Staging {
                 }
             }
         }
-        // First, because a plan whose staged entries are partly removed would describe a publication.
+        // Remove the plan first. With a plan present, deleted staged entries would look as if they had been published.
         fs::remove_file(plan_file)?;
         sync(&self.path)
     }

@@ -1,9 +1,9 @@
-//! Keeps how a node starts: configuration, genesis, store and engine are read and checked against each other, then the
-//! threads are begun, the replica's loop among them.
+//! Node startup: loads and cross-checks the configuration, genesis and store, rebuilds the Raft engine, and spawns the
+//! threads.
 //!
-//! Invariants: of what is stored only a damaged end of the chain is cut at start, above what is executed, and nothing
-//! where the disk did not answer; a node claims its start before it takes part; a second process on the same directory
-//! is refused.
+//! Startup truncates the log only at a corrupt block above the executed height, and never because of a transient I/O
+//! error. The node durably increments its start counter before it votes or replicates. A lock file keeps a second
+//! process out of the directory.
 
 mod bring_up;
 mod kept;
@@ -41,143 +41,145 @@ use crate::watermark::WatermarkError;
 /// Name of the file that a running node holds a lock on.
 pub const LOCK_FILE: &str = "LOCK";
 
-/// Why a node did not start, or stopped.
+/// Why a node failed to start, or stopped with an error.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The configuration.
+    /// The configuration file is missing or invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The directory.
+    /// The incarnation file or another file of the node directory cannot be used.
     #[error(transparent)]
     Init(#[from] InitError),
-    /// The key.
+    /// A key file cannot be read or decrypted.
     #[error(transparent)]
     Key(#[from] key_file::KeyFileError),
-    /// The genesis.
+    /// The genesis file is unreadable, invalid or not fully signed.
     #[error("{path}: {message}")]
     Genesis {
-        /// Which file.
+        /// The path of the genesis file.
         path: PathBuf,
-        /// What is wrong.
+        /// What is wrong with the file.
         message: String,
     },
-    /// This node's key is in the genesis, with another directory.
+    /// The genesis lists this node's key with a different incarnation.
     #[error(
-        "the genesis names incarnation {expected} for node '{node}', this directory has {found}: it is another \
-         directory than the one whose public file went into the genesis"
+        "the genesis lists incarnation {expected} for node '{node}', but this directory has {found}; use \
+             the directory whose public file went into the genesis"
     )]
     WrongIncarnation {
-        /// Name of the node.
+        /// The node's name.
         node: String,
-        /// In the genesis.
+        /// The incarnation in the genesis.
         expected: Incarnation,
-        /// Here.
+        /// The incarnation of the data directory.
         found: Incarnation,
     },
-    /// The network knows this node by a key that is not here.
+    /// The membership lists this node with a key that is not in its directory.
     #[error(
-        "the network knows node '{node}' by the key {expected}, here is {found}: put the key file back whose public \
-         half that is, or have the key changed with `quipu node rotate`"
+        "the network lists node '{node}' with key {expected}, but this directory has key {found}: restore \
+             the matching key file, or change the key with `quipu node rotate`"
     )]
     OtherKey {
-        /// Name of the node.
+        /// The node's name.
         node: String,
-        /// In the membership.
+        /// The public key in the membership.
         expected: PublicKey,
-        /// In the directory.
+        /// The public key of the local key file.
         found: PublicKey,
     },
-    /// The network goes on without this node.
+    /// A committed membership change has removed this node.
     #[error(
-        "this node was removed from the network in block {height}. Its copy of the chain stays as it is and can be \
-         verified; to bring the machine back, make a new node with `quipu-node init` and have it added"
+        "this node was removed from the network in block {height}. Its copy of the chain is unchanged and \
+             can still be verified. To use this machine again, create a new node with `quipu-node init` and \
+             have it added"
     )]
     Removed {
-        /// The membership block without it.
+        /// The height of the membership block that removed the node.
         height: Height,
     },
-    /// Another process runs on the directory.
-    #[error("{dir} is in use by another process; a directory serves one node at a time")]
+    /// Another process holds the directory's lock.
+    #[error("{dir} is in use by another process; only one node can run in a directory at a time")]
     InUse {
-        /// The directory.
+        /// The node directory.
         dir: PathBuf,
     },
-    /// The chain was there once.
+    /// The store is missing, although the incarnation file says that one was created.
     #[error(
-        "{data} has lost its chain, but its incarnation was used before. A node does not begin again under the same \
-         incarnation; make a new directory with `quipu-node init` and have it added to the network"
+        "{data} has lost its chain: the store is missing, but this node has run before. A node cannot \
+             restart empty under the same incarnation; create a new node with `quipu-node init` and have it \
+             added to the network"
     )]
     LostStore {
         /// The data directory.
         data: PathBuf,
     },
-    /// The store has lost its end, and there is no other voter.
+    /// The store has lost acknowledged blocks, and there is no other voter to fetch them from.
     #[error(
-        "the store in {data} ends at block {tip}; {missing} blocks or more that this node had stored and acknowledged \
-         are missing or damaged. It is the only voter, so no other node can bring them back. Nothing was changed. Put \
-         back a copy of the directory that has them. To go on without them, knowing that acknowledged transactions \
-         are lost, remove {watermark}"
+        "the store in {data} ends at block {tip}; {missing} blocks or more that this node had stored and \
+             acknowledged are missing or corrupt. It is the only voter, so no other node can supply them. \
+             Nothing was changed. Restore a copy of the directory that has them. To continue without them and \
+             lose acknowledged transactions, remove {watermark}"
     )]
     LostBlocks {
         /// The data directory.
         data: PathBuf,
-        /// The last block that is left.
+        /// The height of the last intact block.
         tip: Height,
-        /// How many are missing.
+        /// A lower bound on the number of lost blocks.
         missing: u64,
-        /// The watermark file.
+        /// The path of the watermark file.
         watermark: PathBuf,
     },
-    /// What is kept beside the store.
+    /// The watermark file cannot be used.
     #[error(transparent)]
     Watermark(#[from] WatermarkError),
-    /// The store.
+    /// The store cannot be opened, read or written, or does not belong to this node.
     #[error("the store in {data}: {message}")]
     Store {
         /// The data directory.
         data: PathBuf,
-        /// What is wrong.
+        /// A description of the failure.
         message: String,
     },
-    /// The network.
+    /// The QUIC listener could not be started.
     #[error(transparent)]
     Network(#[from] NetworkError),
-    /// What listens for HTTP.
+    /// The HTTP API or the admin server could not be started.
     #[error(transparent)]
     Http(#[from] HttpError),
-    /// A file.
+    /// A file system operation failed, or the state-sync thread could not be spawned.
     #[error("{path}: {source}")]
     File {
-        /// Which.
+        /// The file or directory concerned.
         path: PathBuf,
-        /// Why.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// The node ran and halted.
+    /// The node halted after a fatal error, which the string describes.
     #[error("the node halted: {0}")]
     Halted(String),
 }
 
-/// Everything that a node's directory says, read and checked; nothing started.
+/// The validated contents of a node directory, ready for [`run`]. The store has not been opened.
 pub struct Prepared {
-    /// The directory.
+    /// The node directory.
     pub dir: PathBuf,
-    /// Its configuration.
+    /// The configuration from `node.toml`.
     pub config: ConfigFile,
     /// The sections of its configuration that `config` does not have.
     pub extra: ExtraSections,
-    /// The network.
+    /// The network's genesis.
     pub genesis: Genesis,
-    /// The data directory's.
+    /// The incarnation of the data directory.
     pub incarnation: Incarnation,
     pub(crate) credentials: SharedCredentials,
     key: SecretKey,
-    /// The one that is to follow it, where it was made already.
+    /// The next key, if a key rotation has been prepared.
     next_key: Option<SecretKey>,
 }
 
 impl Prepared {
-    /// This node in the genesis; none for one that was added later.
+    /// This node's record in the genesis, or `None` if it is not a founding node.
     #[must_use]
     pub fn founder(&self) -> Option<&Node> {
         let mut nodes = self.genesis.membership().nodes.iter();
@@ -185,13 +187,13 @@ impl Prepared {
     }
 }
 
-/// Reads and checks a node's directory: what `config check` does.
+/// Reads and validates a node directory, as `config check` does.
 ///
 /// # Errors
-/// [`StartError`] says which file is wrong and what to do.
+/// A [`StartError`] that names the invalid file.
 pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<Prepared, StartError> {
     let (config, extra) = config::read_all(dir)?;
-    // Now: a new node serves HTTP only once it has joined, which may take hours.
+    // Check the certificates now: a new node starts its HTTP API only after state sync, which may take hours.
     let served = [
         config.http.as_ref().and_then(|http| http.tls.as_ref()),
         config.operations.listen.and(config.operations.tls.as_ref()),
@@ -233,10 +235,10 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<Prepared, StartEr
     })
 }
 
-/// Runs a node until `stop` resolves, it halts, or it must begin again. `logs` can be changed by its operators.
+/// Runs a node until `stop` resolves, the node halts, or it needs a restart. The admin server can change `logs`.
 ///
 /// # Errors
-/// [`StartError`]; after a halt the reason.
+/// A [`StartError`] if the node fails to start or halts.
 pub async fn run(prepared: Prepared, logs: LogFilter, stop: impl Future<Output = ()>) -> Result<Ended, StartError> {
     let lock = lock(&prepared.dir)?;
     let health = Health::default();
@@ -252,7 +254,7 @@ pub async fn run(prepared: Prepared, logs: LogFilter, stop: impl Future<Output =
     ended
 }
 
-/// Brings the node to where it can take part, and lets it.
+/// Opens the store, runs state sync if necessary, loads the replica and serves until the node stops.
 async fn take_part(
     prepared: &Prepared,
     health: &Health,
@@ -291,10 +293,10 @@ async fn take_part(
         restore::read(&store, executor.executed(), &begins, ticks.now(), &mut SystemEntropy).map_err(failed)?;
     kept.compare(prepared, &store, starts, &restart)?;
     if let Some(from) = restart.cut {
-        tracing::error!(%from, "the chain is damaged there, above what is executed: it is cut, and fetched again");
+        tracing::error!(%from, "corrupt block above the executed height; truncating the log to fetch it again");
     }
     if restart.cut.is_some() || restart.lacking != store.recovering().map_err(wrong)? {
-        // In one piece: once the blocks are gone, nothing else here may say that they are missed.
+        // One atomic write: after the truncation, the recovery target may be the only record of the lost blocks.
         let cut = restart.cut.map(|from| LogChange::Truncate { from });
         let changes: Vec<_> = cut.into_iter().chain([LogChange::Recover(restart.lacking)]).collect();
         store.write_log(&changes, true).map_err(wrong)?;
@@ -304,13 +306,13 @@ async fn take_part(
     supervised.ready(&place.node.name);
     let ended = parts.serve(stop).await;
     if ended.is_ok() {
-        // Derived records are written without a log of their own: on disk now, they need not be derived again.
+        // Derived data has no write-ahead log. Flushing it now saves re-executing blocks at the next start.
         store.close().map_err(|error| failed(error.to_string()))?;
     }
     ended
 }
 
-/// Block 0 follows from the genesis file: where its copy is damaged no peer is needed.
+/// Rewrites block 0 if the stored copy is corrupt. It is derived from the genesis file, so no peer is needed.
 fn restore_genesis(prepared: &Prepared, store: &Store) -> Result<(), StoreError> {
     match store.block(Height::ZERO) {
         Ok(_) => return Ok(()),
@@ -319,7 +321,7 @@ fn restore_genesis(prepared: &Prepared, store: &Store) -> Result<(), StoreError>
         }
         Err(_) => {}
     }
-    tracing::error!("the stored copy of block 0 is damaged; it is made again from the genesis");
+    tracing::error!("stored block 0 is corrupt; rebuilding it from the genesis file");
     store.write_log(&[LogChange::Restore(prepared.genesis.block())], true)
 }
 
@@ -342,7 +344,7 @@ fn lock(dir: &Path) -> Result<File, StartError> {
     }
 }
 
-/// Opens the store, or makes it at the very first start.
+/// Opens the store, or creates it at the first start.
 fn open_store(prepared: &Prepared, data: &Path) -> Result<Store, StartError> {
     let failed = |message: String| StartError::Store {
         data: data.to_owned(),
@@ -370,13 +372,13 @@ fn open_store(prepared: &Prepared, data: &Path) -> Result<Store, StartError> {
     };
     if store.network() != network {
         return Err(failed(format!(
-            "it holds network {}, the genesis is that of {network}",
+            "it belongs to network {}, but the genesis file is for network {network}",
             store.network()
         )));
     }
     if store.incarnation() != incarnation {
         return Err(failed(format!(
-            "it was made by incarnation {}, this is {incarnation}",
+            "it was created by incarnation {}, but this node is incarnation {incarnation}",
             store.incarnation()
         )));
     }

@@ -1,9 +1,8 @@
-//! Keeps whom a node asks for what it did not see itself: one peer at a time, and never again one that sent what is
-//! false.
+//! Peer selection for state sync and backfill: one peer at a time, with rotation and bans.
 //!
-//! Invariants: an answer is judged before the next question, so that whoever deceives is known; who cannot help now, or
-//! is slow, is asked again after all others. Called from threads, never from within a runtime. Leaves judging to
-//! `quipu_ledger::snapshot`, and the way to the others to [`Outside`].
+//! The caller verifies each response before it sends the next request, so invalid data can be attributed to a peer,
+//! which is then banned. A peer that is slow or cannot help is tried again after all the others. The methods block, and
+//! must not be called from within a Tokio runtime. All I/O goes through [`Outside`].
 
 mod outside;
 #[cfg(test)]
@@ -24,42 +23,43 @@ use crate::client::{ClientError, Endpoint};
 use crate::client_protocol::{Answer, Call, NodeStatus, Supply, SupplyCall, Unavailable};
 use crate::config::Contact;
 
-/// How long one of them may take for an answer, unless the answer is arriving.
+/// Timeout of a sync request. It is extended while the response keeps arriving.
 const ASK: Duration = Duration::from_secs(15);
-/// How long one may say that it is not ready yet, before the next one's turn comes: an image of a large state takes a
-/// while.
+/// How long a peer may respond "not ready" before the next peer is tried. A snapshot of a large state takes time to
+/// create.
 const TURN: Duration = Duration::from_secs(180);
-/// Whoever lets others wait for so long...
+/// The amount of waiting over which a peer's throughput is measured.
 const SLOW: Duration = Duration::from_secs(60);
-/// ...for fewer bytes than these lets the next one's turn come. A usual chunk that comes in time is faster.
+/// A peer that sends fewer bytes than this per `THROUGHPUT_WINDOW` is replaced by the next one. A chunk of typical size
+/// that arrives within the request timeout is above this rate.
 const SLOW_BYTES: usize = 1024 * 1024;
-/// How long all are asked where they stand.
+/// Timeout of the status request to all peers.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// The peers to sync from, of which one is current.
 pub struct Suppliers<O = Lines> {
     outside: O,
     peers: Vec<Endpoint>,
-    /// Whose turn it is.
+    /// The index in `peers` from which the current peer is the first that is not banned.
     at: usize,
-    /// Since when it has only said that it is not ready.
+    /// Since when the current peer has responded only with "not ready".
     unready: Option<Instant>,
-    /// How long it has let this node wait, and for how many bytes.
+    /// The time spent waiting for the current peer, and the bytes received from it, in this throughput window.
     waited: (Duration, usize),
-    /// Who is not asked again.
+    /// The keys of the banned peers.
     left_out: BTreeSet<PublicKey>,
 }
 
 impl Suppliers {
-    /// The nodes of `membership` but `own`, asked with the node's `key`.
+    /// Creates the set of all nodes in `membership` except `own`. Connections are authenticated with `key`.
     ///
     /// # Errors
-    /// Where there is no other node, or no thread for it.
+    /// If there is no other node, or the runtime cannot be started.
     pub fn new(membership: &Membership, own: Slot, key: &SecretKey) -> Result<Self, ClientError> {
         Self::with_contacts(membership, &[], own, key)
     }
 
-    /// The same, with the configured addresses of these nodes.
+    /// Like [`Self::new`], but also dials the peers' addresses in `contacts`.
     pub(crate) fn with_contacts(
         membership: &Membership,
         contacts: &[Contact],
@@ -84,13 +84,13 @@ impl<O: Outside> Suppliers<O> {
         }
     }
 
-    /// Time, and what else there is beside the others.
+    /// The network, clock and disk that this set uses.
     #[must_use]
     pub const fn outside(&self) -> &O {
         &self.outside
     }
 
-    /// The last height that any of them says it has executed; none where nobody answers.
+    /// The highest executed height that any peer reports, unverified. `None` if no peer responds.
     #[must_use]
     pub fn newest(&self) -> Option<Height> {
         let told = self.statuses().into_iter().map(|(_, status)| status.executed.height);
@@ -110,10 +110,11 @@ impl<O: Outside> Suppliers<O> {
         told.collect()
     }
 
-    /// How far the certified chain goes on from what is committed in `store`, as headers show: up to `enough`.
+    /// Downloads and verifies certified headers above the commit height of `store`, until they reach `enough` or no
+    /// peer has more. Returns the height reached.
     ///
     /// # Errors
-    /// Where the store fails.
+    /// If the store cannot be read.
     pub fn shown(&mut self, store: &Store, enough: Height) -> Result<Height, ArrivalError> {
         let mut outlook = Outlook::new(store)?;
         let mut in_vain = 0;
@@ -123,9 +124,9 @@ impl<O: Outside> Suppliers<O> {
             match self.ask(SupplyCall::Headers { first }) {
                 Some(Supply::Headers(Some(run))) => match outlook.add(*run) {
                     Ok(()) => in_vain = 0,
-                    // Perhaps it is this node that a recovery has left behind: that makes no liar of the others.
+                    // Do not ban the peer: a forced recovery may have left this node on an abandoned branch.
                     Err(ArrivalError::Deceit(deceit)) => {
-                        tracing::debug!(%deceit, "headers that do not follow here");
+                        tracing::debug!(%deceit, "peer's headers do not extend the local chain");
                         self.pass();
                     }
                     Err(error) => return Err(error),
@@ -137,8 +138,8 @@ impl<O: Outside> Suppliers<O> {
         Ok(outlook.height())
     }
 
-    /// Whether a node that leads says that it has not got the block at `height`: blocks come from the leader, so
-    /// whoever lacks that one waits for it in vain, whatever the others have, or say that they have.
+    /// Whether a node that claims to be the leader reports that it lacks the block at `height`. Only the leader
+    /// replicates blocks, so it does not matter whether other peers have that block.
     #[must_use]
     pub fn is_pruned(&self, height: Height) -> bool {
         let told = self.statuses().into_iter();
@@ -153,7 +154,8 @@ impl<O: Outside> Suppliers<O> {
         answers.into_iter().flatten().any(lacks)
     }
 
-    /// Asks the one whose turn it is; where it cannot help, the next one's turn comes.
+    /// Sends a request to the current peer. If the peer fails, is slow or stays unready, later requests go to the next
+    /// one.
     pub fn ask(&mut self, call: SupplyCall) -> Option<Supply> {
         let peer = self.current()?.clone();
         let begun = self.outside.now();
@@ -173,14 +175,15 @@ impl<O: Outside> Suppliers<O> {
                 Some(supply)
             }
             other => {
-                tracing::debug!(peer = peer.name, ?other, "it cannot help now");
+                tracing::debug!(peer = peer.name, ?other, "sync request failed; trying the next peer");
                 self.pass();
                 None
             }
         }
     }
 
-    /// Whoever sends little, and that slowly, could hold a node up for ever.
+    /// Records a response, and switches peers if the throughput is too low. A trickle could otherwise stall the sync
+    /// forever.
     fn came(&mut self, after: Duration, bytes: usize) {
         let (waited, came) = self.waited;
         self.waited = (waited.saturating_add(after), came.saturating_add(bytes));
@@ -192,8 +195,8 @@ impl<O: Outside> Suppliers<O> {
         }
     }
 
-    /// Blocks from `last` down to `first`, with their results, as far as whoever's turn it is has them; where it has
-    /// none, the next one's turn comes.
+    /// Requests the blocks from `last` down to `first`, with their results. The current peer may return only some. If
+    /// it returns none, later requests go to the next peer.
     pub fn blocks(&mut self, first: Height, last: Height) -> Option<Vec<PastBlock>> {
         match self.ask(SupplyCall::Blocks { first, last })? {
             Supply::Blocks(blocks) if !blocks.is_empty() => Some(blocks),
@@ -204,20 +207,20 @@ impl<O: Outside> Suppliers<O> {
         }
     }
 
-    /// The key of whoever's turn it is, and who gives the next answer.
+    /// The key of the current peer, which receives the next request. `None` if all peers are banned.
     #[must_use]
     pub fn turn(&self) -> Option<PublicKey> {
         self.current().map(|peer| peer.key)
     }
 
-    /// Whose turn it is; nobody's where all are left out.
+    /// The current peer, or `None` if all peers are banned.
     fn current(&self) -> Option<&Endpoint> {
         let from_here = self.peers.iter().cycle().skip(self.at).take(self.peers.len());
         let mut honest = from_here.filter(|peer| !self.left_out.contains(&peer.key));
         honest.next()
     }
 
-    /// The next one's turn comes.
+    /// Switches to the next peer.
     pub fn pass(&mut self) {
         let current = self.current().map(|current| current.slot);
         let at = self.peers.iter().position(|peer| Some(peer.slot) == current);
@@ -226,32 +229,32 @@ impl<O: Outside> Suppliers<O> {
         self.waited = (Duration::ZERO, 0);
     }
 
-    /// How many can be asked still.
+    /// The number of peers that are not banned.
     #[must_use]
     pub fn honest(&self) -> usize {
         let honest = self.peers.iter().filter(|peer| !self.left_out.contains(&peer.key));
         honest.count()
     }
 
-    /// `liar` has sent or signed what is false: it is not asked again.
+    /// Bans the peer with the key `liar`, which has sent or signed invalid data.
     pub fn blame(&mut self, deceit: &Deceit, liar: PublicKey) {
         let node = self.name(&liar);
-        tracing::error!(node, key = %liar, %deceit, "a node deceives: it is not asked again, another one is");
+        tracing::error!(node, key = %liar, %deceit, "peer sent invalid sync data; banned, trying the next peer");
         self.left_out.insert(liar);
     }
 
-    /// The image that `signer` offers is of no use here, which need not be its fault.
+    /// Bans `signer` because its snapshot is unusable, which need not be misbehaviour.
     pub fn leave_out(&mut self, signer: PublicKey, reason: &str) {
         let node = self.name(&signer);
         tracing::warn!(
             node,
             reason,
-            "the snapshot of a node leads nowhere: it is not asked again, another one is"
+            "peer's snapshot is unusable; banned, trying the next peer"
         );
         self.left_out.insert(signer);
     }
 
-    /// The node with that key.
+    /// The slot of the peer with this key.
     #[must_use]
     pub fn slot(&self, key: &PublicKey) -> Option<Slot> {
         let named = self.peers.iter().find(|peer| peer.key == *key);
@@ -260,10 +263,10 @@ impl<O: Outside> Suppliers<O> {
 
     fn name(&self, key: &PublicKey) -> &str {
         let named = self.peers.iter().find(|peer| peer.key == *key);
-        named.map_or("a node that is no member any more", |peer| &peer.name)
+        named.map_or("a former member", |peer| &peer.name)
     }
 
-    /// Ends the connections.
+    /// Closes the connections.
     pub fn close(self) {
         self.outside.close();
     }

@@ -1,8 +1,7 @@
-//! Keeps how a backup comes to be in its folder: room is looked for, the store copied, the copy described, and then it
-//! gets its name.
+//! Atomic creation of a backup directory: check free space, checkpoint the store, write the manifest, then rename.
 //!
-//! Invariants: what has a name is whole; what this node has left half made is removed by its next backup; nothing else
-//! that lies there is touched, old backups least of all.
+//! A directory with its final name is always a complete backup. An unfinished backup of this node is removed by its
+//! next backup. Nothing else in the directory is touched; in particular, old backups are never deleted.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,22 +17,22 @@ use crate::space::{self, Room};
 /// Bytes by which the write buffers may grow between the check for free space and the backup.
 const GROWTH_MARGIN: u64 = 128 * 1024 * 1024;
 
-/// Where the backups of a node go.
+/// The directory that receives a node's backups.
 pub(super) struct Folder {
     pub(super) dir: PathBuf,
-    /// Bytes that must stay free.
+    /// Minimum free disk space that must remain, in bytes.
     pub(super) floor: u64,
-    /// Most bytes that the store has in memory only: a backup brings them to the disk.
+    /// Configured size of the store's write buffers, in bytes. A backup flushes them, which takes disk space.
     pub(super) in_memory: u64,
 }
 
-/// Why there is no backup.
+/// Why a backup could not be created.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum MakeError {
-    /// It does not fit.
+    /// The destination does not have enough free space.
     #[error(
-        "{} has {} bytes free, the backup needs {} and {floor} must stay free: remove old backups, or set backup.dir \
-         in node.toml to another disk", dir.display(), room.free, room.needed
+        "{} has {} bytes free, but the backup needs {} and {floor} must stay free: remove old backups, or \
+             set backup.dir in node.toml to another disk", dir.display(), room.free, room.needed
     )]
     NoRoom { dir: PathBuf, room: Room, floor: u64 },
     #[error("{}: {source}", path.display())]
@@ -45,7 +44,7 @@ pub(super) enum MakeError {
 }
 
 impl Folder {
-    /// Makes a backup of `store`, which is in use by `node`; answers with its folder.
+    /// Creates a backup of the open `store`, named after `now` and `node`. Returns its directory and manifest.
     pub(super) fn make(
         &self,
         store: &Store,
@@ -55,7 +54,7 @@ impl Folder {
     ) -> Result<(PathBuf, Manifest), MakeError> {
         let dir = fs::create_dir_all(&self.dir).and_then(|()| self.dir.canonicalize());
         let dir = dir.map_err(failed(&self.dir))?;
-        // Nodes may share the folder, so it is named after the one that will clear it away.
+        // Nodes may share the directory, so the temporary name identifies the node that must clean it up.
         let draft = dir.join(format!(".unfinished-{}", store.incarnation()));
         remove(&draft)?;
         // The configured size of the write buffers can be far more than they ever hold.
@@ -76,7 +75,7 @@ impl Folder {
             Ok((named, manifest))
         });
         made.inspect_err(|_| {
-            // What it took is free again; where even that fails, the next backup tries.
+            // Free the space. If this fails too, the next backup removes the directory.
             let _left_for_the_next = remove(&draft);
         })
     }
@@ -88,7 +87,7 @@ fn fill(draft: &Path, store: &Store, node: &str, progress: Progress<'_>) -> Resu
     Ok(backup::seal(draft, node, progress)?)
 }
 
-/// Removes a folder, where there is one.
+/// Removes a directory tree if it exists.
 fn remove(dir: &Path) -> Result<(), MakeError> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -147,7 +146,7 @@ mod tests {
         let (named, manifest) = make(&folder, 0).unwrap();
         assert!(named.ends_with("1970-01-01T00-00-00Z-node1"), "{}", named.display());
         assert_eq!(Manifest::read(&named).unwrap(), manifest);
-        // The name is taken: the old one stays as it is, and the new one leaves nothing.
+        // The name is taken: the old backup is unchanged, and the failed one leaves no files.
         assert!(make(&folder, 0).is_err());
         assert_eq!(Manifest::read(&named).unwrap(), manifest);
         assert_eq!(fs::read_dir(&folder.dir).unwrap().count(), 1);

@@ -1,8 +1,8 @@
-//! Keeps how a backup becomes the directory of a new node.
+//! Restoring a backup into the directory of a new node.
 //!
-//! Invariants: the directory gets a whole node or nothing, and nothing is overwritten; the new node has a key and an
-//! incarnation of its own, and has promised nothing. So nobody can take it for the one that made the backup, which may
-//! have promised more since, and the others refuse it until a change of membership brings it in.
+//! The directory receives a complete node or nothing, and no file is overwritten. The new node has its own key and
+//! incarnation, and has acknowledged nothing. It therefore cannot be mistaken for the node that created the backup,
+//! which may have acknowledged more blocks since. Peers refuse it until a membership change adds it.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,76 +17,76 @@ use crate::config::{CONFIG_FILE, DATA_DIR, GENESIS_FILE};
 use crate::init::{self, InitError, Wish};
 use crate::staging::Staging;
 
-/// What was made.
+/// The result of a successful restore.
 #[derive(Clone, Debug)]
 pub struct Restored {
-    /// The public half of the new node, for the change of membership.
+    /// The new node's public file, for the membership change that adds it.
     pub public: NodeFile,
-    /// What the backup held.
+    /// The manifest of the restored backup.
     pub manifest: Manifest,
 }
 
-/// Why no directory was made.
+/// Why a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// Something is there.
-    #[error("{} is there already and not empty; nothing was changed. Choose another directory", dir.display())]
+    /// The target exists and is not an empty directory.
+    #[error("{} already exists and is not empty; nothing was changed. Choose another directory", dir.display())]
     Exists {
-        /// The directory.
+        /// The target directory.
         dir: PathBuf,
     },
     /// Never returned: any path to a directory is accepted.
-    #[error("{} is no name for a new directory", dir.display())]
+    #[error("{} is not a valid name for a new directory", dir.display())]
     NoName {
-        /// The path.
+        /// The rejected path.
         dir: PathBuf,
     },
     /// Never returned: a restore removes what an interrupted one has left.
-    #[error("{} is left from a restore that did not end: remove it, and begin again", draft.display())]
+    #[error("{} is left over from an interrupted restore: remove it and try again", draft.display())]
     Left {
-        /// What it left.
+        /// The leftover temporary directory.
         draft: PathBuf,
     },
-    /// The genesis cannot be used.
+    /// The genesis file is unreadable, invalid or not fully signed.
     #[error("{}: {message}", path.display())]
     Genesis {
-        /// The file.
+        /// The path of the genesis file.
         path: PathBuf,
-        /// Why.
+        /// What is wrong with the file.
         message: String,
     },
-    /// The backup is of another network.
-    #[error("the backup is of network {found}, the genesis file makes network {expected}")]
+    /// The backup and the genesis file belong to different networks.
+    #[error("the backup belongs to network {found}, but the genesis file is for network {expected}")]
     WrongNetwork {
-        /// In the manifest.
+        /// The network id in the backup's manifest.
         found: NetworkId,
-        /// That of the genesis.
+        /// The network id of the genesis file.
         expected: NetworkId,
     },
-    /// The backup is wrong, or could not be copied.
+    /// The backup is invalid, or could not be copied.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// The directory could not be begun.
+    /// The new node's key or configuration could not be created.
     #[error(transparent)]
     Init(#[from] InitError),
-    /// The copied store could not be made the new node's.
+    /// The copied store could not be assigned to the new node's incarnation.
     #[error(transparent)]
     Store(#[from] OpenError),
-    /// The system failed.
+    /// A file system operation failed.
     #[error("{}: {source}", path.display())]
     System {
-        /// The file or folder.
+        /// The file or directory concerned.
         path: PathBuf,
-        /// What it said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
-/// Makes a node from the backup in `backup`, in the directory that `wish` names. If that exists, it may hold only
+/// Creates a node from the backup in `backup`, in the directory `wish.dir`. If that exists, it may hold only
 /// `lost+found`, an empty `data` directory and a copy of the genesis file, and it keeps its owner and mode.
 ///
 /// # Errors
-/// [`RestoreError`]; the directory is then as it was before.
+/// Returns a [`RestoreError`], and leaves the directory as it was.
 pub fn restore(backup: &Path, genesis: &Path, wish: &Wish, progress: Progress<'_>) -> Result<Restored, RestoreError> {
     let manifest = Manifest::read(backup)?;
     let document = ceremony::read_complete(genesis).map_err(|error| RestoreError::Genesis {

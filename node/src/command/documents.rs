@@ -1,4 +1,4 @@
-//! Keeps `completions` and `man` of the daemon: both follow from its command line, so they are never behind it.
+//! The daemon's `completions` and `man` subcommands, whose output is generated from the clap definitions.
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
@@ -54,14 +54,11 @@ fn write_all(command: &clap::Command, dir: &Path) -> anyhow::Result<()> {
     let path = dir.join(format!("{name}.1"));
     let text = page(command)?;
     let written = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(&path, text));
-    written.with_context(|| format!("{} cannot be written", path.display()))?;
+    written.with_context(|| format!("cannot write {}", path.display()))?;
     let mut commands = command.get_subcommands().filter(|command| command.get_name() != "help");
     commands.try_for_each(|command| write_all(command, dir))
 }
 
 fn print(bytes: &[u8]) -> anyhow::Result<()> {
-    io::stdout()
-        .lock()
-        .write_all(bytes)
-        .context("stdout cannot be written to")
+    io::stdout().lock().write_all(bytes).context("cannot write to stdout")
 }

@@ -1,6 +1,6 @@
-//! Keeps `recover`: what an operator sees and does when the quorum of a network is lost for good.
+//! The `recover` subcommand: forced recovery after a permanent loss of quorum.
 //!
-//! Invariant: without `--signed` nothing is changed; what is lost is said before anybody signs, and after.
+//! The chain is changed only with `--signed`. The operator sees which blocks will be lost before the request is signed.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -43,7 +43,7 @@ impl Recover {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .context("the runtime could not be started")?;
+            .context("cannot start the async runtime")?;
         let survivor = runtime.block_on(Survivor::find(&prepared))?;
         if let Some(file) = &self.signed {
             let request = RequestFile::<SignedRecovery>::read(file)?;
@@ -56,7 +56,8 @@ impl Recover {
         request.create(file, &[])?;
         let need = survivor.tip.membership().parameters.approvals;
         say(&format!(
-            "\n{file} says so to the organisations; {need} of them must sign it: `quipu request sign {file}`\n\
+            "\nWrote the recovery request to {file}. {need} of the organisations must sign it: \
+             `quipu request sign {file}`\n\
              Then: quipu-node recover --dir {} --signed {file}",
             self.dir.display(),
             file = file.display(),
@@ -67,8 +68,8 @@ impl Recover {
         let certificates = survivor.tip.membership().parameters.certificates;
         let recovered = survivor.go_on(request)?;
         say(&format!(
-            "recovered in block {}: {} decides alone from there on, as {} decided\n\
-             Now `quipu-node run --dir {}`; {}",
+            "recovered in block {}: {} is now the only voter, as approved by {}\n\
+             Next, run `quipu-node run --dir {}`; {}",
             recovered.height,
             recovered.survivor,
             recovered.organisations.join(", "),
@@ -78,17 +79,17 @@ impl Recover {
     }
 }
 
-/// What can become of a network that goes on from one node. Who votes changes under certificates, or not at all.
+/// Advice on adding voters after the recovery. The voter set can change only if the network has certificates.
 const fn future(certificates: bool) -> &'static str {
     if certificates {
-        "then add nodes, and give them a vote."
+        "then add nodes and promote them to voters."
     } else {
-        "this node stays the only one with a vote, for this network makes no certificates. To have several again, \
-         found a new network, and write into it what this one holds."
+        "this node will remain the only voter, because this network has certificates disabled. To have \
+             several voters again, create a new network and copy this network's data into it."
     }
 }
 
-/// Where the node stands, and what going on from it costs.
+/// Describes the tips of this node and its peers, and which blocks a recovery from this node would lose.
 fn stand(survivor: &Survivor) -> String {
     let (tip, certified) = (survivor.tip.id(), survivor.certified());
     let mut text = format!(
@@ -106,18 +107,19 @@ fn stand(survivor: &Survivor) -> String {
     }
     if let Some(lost) = survivor.lost {
         text.push_str(&format!(
-            "\n\nThis copy is not whole: the node had stored block {} of term {} once. Look for a better one first.",
+            "\n\nThis copy is incomplete: the node once stored block {} of term {}. Look for a better copy \
+                 first.",
             lost.height, lost.term
         ));
     }
     text.push_str(&format!(
-        "\n\nUp to block {certified} a majority is known to have had this chain. What was committed above block {} is \
-         lost if the network goes on from here.\nOf all nodes that are left, choose the one whose last block has the \
-         highest term, and of these the highest block.",
+        "\n\nA majority is known to have had this chain up to block {certified}. Any block committed above block {} \
+         is lost if the network continues from this node.\nChoose the surviving node whose last block has the \
+         highest term; if several do, choose the one with the highest block.",
         tip.height
     ));
     if !survivor.tip.membership().parameters.certificates {
-        text.push_str(&format!("\nIf the network goes on from here, {}", future(false)));
+        text.push_str(&format!("\nIf the network continues from this node, {}", future(false)));
     }
     text
 }

@@ -24,7 +24,7 @@ pub(super) fn hangups() -> anyhow::Result<Signal> {
 pub(super) async fn reload_on(mut hangups: Signal, reloader: Reloader) {
     while hangups.recv().await.is_some() {
         let reloader = reloader.clone();
-        // It reads files, which must not hold up the threads that move packets.
+        // Reloading reads files, which must not block the network threads.
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || reloader.reload()).await {
             tracing::error!(%error, "reload failed; the previous settings stay in force");
         }

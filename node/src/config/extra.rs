@@ -30,7 +30,7 @@ impl ExtraSections {
     }
 }
 
-/// Parses the text of `node.toml`. An error shows the line that it is about.
+/// Parses the text of `node.toml`. An error message quotes the offending line.
 pub(super) fn parse(text: &str) -> Result<(ConfigFile, ExtraSections), String> {
     let located = |mut error: toml::de::Error| {
         error.set_input(Some(text));

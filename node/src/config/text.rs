@@ -1,4 +1,5 @@
-//! Checks of `node.toml` for mistakes that editors and copying cause, and that the TOML parser does not name.
+//! Diagnostics for mistakes in `node.toml` that come from editors or copy and paste, and that the TOML parser does not
+//! explain.
 
 /// The file as text. The error names the line of the first invalid byte.
 pub(super) fn decode(bytes: &[u8]) -> Result<&str, String> {
@@ -34,7 +35,8 @@ pub(super) fn explain(message: String, text: &str, offset: usize) -> String {
     format!("{}\n{cause}", message.trim_end())
 }
 
-/// A warning about a mistyped log level. A filter takes any unknown word for a module's name, and then logs nothing.
+/// A warning about a mistyped log level. The filter parser treats an unknown word as a module name, so a typo silently
+/// disables logging.
 pub(super) fn log_level_warning(filter: &str) -> Option<String> {
     const NOT_LEVELS: [&str; 8] = [
         "warning",

@@ -32,7 +32,7 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// The settings of the ordering engine.
+    /// The settings of the Raft engine.
     pub(crate) fn engine_settings(&self) -> Settings {
         Settings {
             election_min_ms: self.election_ms,
@@ -44,7 +44,8 @@ impl Timing {
         }
     }
 
-    /// Lengthens a timeout that was chosen for the default election timeout in proportion. It never gets shorter.
+    /// Scales a default timeout by the ratio of the configured election timeout to the default one. The result is never
+    /// less than `default_ms`.
     pub(crate) fn scaled(&self, default_ms: u64) -> u64 {
         let scaled = default_ms.saturating_mul(self.election_ms) / ENGINE_SETTINGS.election_min_ms;
         scaled.max(default_ms)
@@ -53,13 +54,13 @@ impl Timing {
     pub(super) fn check(&self) -> Result<(), String> {
         if !ELECTION_MS.contains(&self.election_ms) {
             let (least, most) = ELECTION_MS.into_inner();
-            return Err(format!("timing.election_ms: give {least} to {most}"));
+            return Err(format!("timing.election_ms: must be between {least} and {most}"));
         }
         let most = self.election_ms / HEARTBEATS_PER_ELECTION;
         if !(TICK_MS..=most).contains(&self.heartbeat_ms) {
             return Err(format!(
-                "timing.heartbeat_ms: give {TICK_MS} to {most} (a quarter of timing.election_ms), so that a few late \
-                 heartbeats do not start an election"
+                "timing.heartbeat_ms: must be between {TICK_MS} and {most} (a quarter of \
+                     timing.election_ms), so that a few late heartbeats do not start an election"
             ));
         }
         Ok(())

@@ -13,13 +13,13 @@ use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 
-/// Most bytes that wait to be written. A single longer line is kept until the next one arrives.
+/// Maximum number of queued bytes. A single longer line is kept until the next one arrives.
 const MAX_QUEUED_BYTES: usize = 1024 * 1024;
 /// A flush before an exit gives up if no line is written for this long.
 const EXIT_PATIENCE: Duration = Duration::from_secs(2);
-/// The same after a panic. It is short because the node may keep running, and need the thread.
+/// The corresponding timeout after a panic. It is short because the node may keep running, and need the thread.
 const PANIC_PATIENCE: Duration = Duration::from_millis(100);
-/// A flush takes at most this many times its patience, even if lines are being written.
+/// A flush takes at most this many times its timeout, even if lines are being written.
 const FLUSH_LIMIT: u32 = 5;
 /// Pause before a write is repeated, if standard error is non-blocking and full.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);

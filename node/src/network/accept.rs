@@ -1,8 +1,8 @@
-//! Keeps the door: takes connections, learns who is there, and lets in only whom the directory names.
+//! The acceptor for incoming QUIC connections, which authorises each by the key proven in its TLS handshake.
 //!
-//! Invariants: at most so many handshakes at a time; until a key is found to be allowed its connection has no stream
-//! and no window; whoever is not allowed is told so by a typed code and nothing else. A dialling peer is known by its
-//! key, never by what it says.
+//! The number of concurrent handshakes is limited. Until its key is authorised, a connection can open no streams and
+//! has only a minimal receive window. An unauthorised connection receives a close code and nothing else. A peer is
+//! identified by its key, never by the contents of its messages.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::peer_protocol::{BULK_ALPN, PEER_ALPN};
 /// The protocols that a node accepts. It picks the first one that the other side offers.
 pub(crate) const PROTOCOLS: [&[u8]; 4] = [PEER_ALPN, BULK_ALPN, CLIENT_ALPN_2, CLIENT_ALPN];
 
-/// Takes connections until the node closes.
+/// Accepts connections until the network is closed.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let max = shared.settings.max_handshakes;
     let handshakes = Arc::new(Semaphore::new(max));
@@ -38,7 +38,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             continue;
         };
         if handshakes.available_permits() < max / 2 && !incoming.remote_address_validated() {
-            // Busy: only those who can be reached at their address may cost a handshake.
+            // Under load, require address validation (QUIC Retry), so that spoofed packets cost no handshake.
             let _ = incoming.retry();
             continue;
         }
@@ -46,7 +46,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Finishes a handshake and sends the connection where it belongs.
+/// Completes the handshake, and dispatches the connection by its ALPN protocol.
 async fn admit(shared: Arc<Shared>, incoming: Incoming, permit: OwnedSemaphorePermit) {
     let Ok(connecting) = incoming.accept() else {
         return;
@@ -55,11 +55,11 @@ async fn admit(shared: Arc<Shared>, incoming: Incoming, permit: OwnedSemaphorePe
     let connection = match timeout(shared.settings.handshake_timeout, connecting).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => {
-            tracing::debug!(%from, %error, "a handshake failed");
+            tracing::debug!(%from, %error, "handshake failed");
             return;
         }
         Err(_) => {
-            tracing::debug!(%from, "a handshake took too long");
+            tracing::debug!(%from, "handshake timed out");
             return;
         }
     };
@@ -89,7 +89,8 @@ async fn admit(shared: Arc<Shared>, incoming: Incoming, permit: OwnedSemaphorePe
     }
 }
 
-/// Lets a peer in if it is one, and one that dials us.
+/// Returns the peer's slot and lets it open streams, if its key is known and it has a lower slot than this node.
+/// Otherwise closes the connection.
 fn peer(shared: &Shared, key: PublicKey, connection: &quinn::Connection) -> Option<Slot> {
     let slot = shared.directory.borrow().slot_of(&key);
     match slot {
@@ -108,7 +109,7 @@ fn peer(shared: &Shared, key: PublicKey, connection: &quinn::Connection) -> Opti
     }
 }
 
-/// Serves a client if it is one.
+/// Serves a client connection, if its key is authorised and the connection limits allow it.
 async fn client(shared: &Arc<Shared>, key: PublicKey, connection: quinn::Connection) {
     let known = shared.directory.borrow().members.contains(&key);
     if !known {
@@ -116,7 +117,7 @@ async fn client(shared: &Arc<Shared>, key: PublicKey, connection: quinn::Connect
         return;
     }
     let Some(ticket) = shared.clients.admit(key, shared.settings.max_clients) else {
-        tracing::warn!(client = %key, from = %connection.remote_address(), "too many clients");
+        tracing::warn!(client = %key, from = %connection.remote_address(), "refused a client connection: too many clients");
         close(&connection, CloseCode::Full);
         return;
     };
@@ -126,6 +127,6 @@ async fn client(shared: &Arc<Shared>, key: PublicKey, connection: quinn::Connect
 }
 
 fn stranger(key: PublicKey, connection: &quinn::Connection) {
-    tracing::warn!(%key, from = %connection.remote_address(), "a stranger was refused");
+    tracing::warn!(%key, from = %connection.remote_address(), "refused a connection from an unknown key");
     close(connection, CloseCode::Stranger);
 }

@@ -1,8 +1,8 @@
-//! Tells whether a slow link is still working through the frames that were queued for it.
+//! Detection of a slow link that is still transmitting the frames queued for it.
 //!
-//! QUIC accepts megabytes at once and does not say how much is left, so this compares what was queued with what has
-//! been transmitted. The replica needs it to tell a slow link from a lost message: sending the same blocks again would
-//! only lengthen the queue, until nothing commits any more.
+//! QUIC accepts megabytes at once and does not report how much is left, so this module compares the bytes queued with
+//! the bytes transmitted. The replica uses the result to distinguish a slow link from a lost message: resending the
+//! same blocks would only lengthen the queue, until nothing commits any more.
 
 use std::time::{Duration, Instant};
 
@@ -12,17 +12,17 @@ pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const DATAGRAM_OVERHEAD: u64 = 30;
 /// A link makes progress if it transmits this much between two samples. Heartbeats alone are less.
 const PROGRESS_BYTES: u64 = 1_200;
-/// The answer to the last bytes can take this many round trips if a packet is lost.
+/// The response to the last bytes can take this many round trips if a packet is lost.
 const ANSWER_ROUND_TRIPS: u32 = 3;
 
-/// Totals of a session.
+/// The cumulative bytes queued and transmitted in a session.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
     pub(super) queued: u64,
     pub(super) transmitted: u64,
 }
 
-/// The payload that a connection has transmitted and not lost.
+/// The payload bytes that a connection has transmitted, excluding lost packets.
 pub(super) fn transmitted(connection: &quinn::Connection) -> u64 {
     let stats = connection.stats();
     let overhead = stats.udp_tx.datagrams.saturating_mul(DATAGRAM_OVERHEAD);
@@ -33,7 +33,7 @@ pub(super) fn transmitted(connection: &quinn::Connection) -> u64 {
         .saturating_sub(stats.path.lost_bytes)
 }
 
-/// The estimated queue of one session.
+/// An estimate of the bytes that a session has yet to transmit.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     last: Totals,

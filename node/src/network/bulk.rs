@@ -1,8 +1,8 @@
-//! Keeps the second connection of a session, for catch-up and snapshots, so that bulk cannot starve the log.
+//! A session's second connection, which carries catch-up traffic so that it cannot starve log replication.
 //!
-//! The side that dialled the session dials this one too, and again whenever it breaks. Its streams name the session
-//! by keying material of the first connection, which only its two ends know. Invariant: it lives no longer than its
-//! session; where it breaks, frames in it are lost and the session stays.
+//! The node that dialled the session also dials this connection, and redials it if it breaks. Its streams identify the
+//! session by a tag exported from the first connection's TLS keys, which only the two peers know. The bulk connection
+//! never outlives its session. If it breaks, its frames in flight are lost, but the session continues.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(crate) struct Lane {
     pub(crate) reader: FrameReader<RecvStream>,
 }
 
-/// Dialling side: keeps a bulk connection for the session, for ever.
+/// Maintains the bulk connection on the dialling side, until the session ends.
 pub(crate) async fn keep(shared: Arc<Shared>, session: Arc<Session>, address: PeerAddress) -> End {
     loop {
         if let Ok(connection) = connect(&shared, &address, BULK_ALPN).await {
@@ -54,7 +54,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, session: Arc<Session>, address: Pe
     }
 }
 
-/// Names the session, and hears it named by the other side.
+/// The dialling side's handshake: sends the session tag, and checks that the peer echoes it.
 async fn dialled(shared: &Shared, session: &Session, connection: &quinn::Connection) -> Result<Lane, End> {
     let stream = name(shared, session.slot, &session.tag, connection).await?;
     let (reader, tag) = named(shared, session.slot, connection).await?;
@@ -68,7 +68,7 @@ async fn dialled(shared: &Shared, session: &Session, connection: &quinn::Connect
     })
 }
 
-/// Accepting side: finds the session that the connection names, and hands it over.
+/// The accepting side's handshake: finds the session by its tag, and attaches the connection to it.
 pub(crate) async fn accepted(shared: &Shared, slot: Slot, connection: &quinn::Connection) {
     let joined = async {
         let (reader, tag) = named(shared, slot, connection).await?;

@@ -1,4 +1,4 @@
-//! Keeps how connections are closed: with a typed code that the other side can read.
+//! Closing QUIC connections with an application close code.
 
 use quinn::{ConnectionError, VarInt};
 
@@ -14,19 +14,19 @@ impl CloseCode {
         Self::Full,
     ];
 
-    /// As it travels in the application close of QUIC.
+    /// The error code in QUIC's application close frame.
     pub(crate) const fn number(self) -> VarInt {
         VarInt::from_u32(self as u32)
     }
 
-    /// What it tells a reader, also of a packet dump.
+    /// A human-readable description, which is also sent as the close frame's reason phrase.
     #[must_use]
     pub const fn meaning(self) -> &'static str {
         match self {
-            Self::Stopping => "the node stops",
-            Self::Stranger => "the key is in no membership that this node knows",
-            Self::Protocol => "that was not the protocol",
-            Self::Replaced => "a newer connection took the place",
+            Self::Stopping => "the node is shutting down",
+            Self::Stranger => "the key is not in any membership known to this node",
+            Self::Protocol => "protocol violation",
+            Self::Replaced => "replaced by a newer connection",
             Self::Full => "too many connections",
         }
     }
@@ -43,7 +43,7 @@ impl CloseCode {
     }
 }
 
-/// Closes a connection; what was written and not yet acknowledged may be lost.
+/// Closes a connection immediately. Data that the other side has not acknowledged may be lost.
 pub(crate) fn close(connection: &quinn::Connection, code: CloseCode) {
     connection.close(code.number(), code.meaning().as_bytes());
 }

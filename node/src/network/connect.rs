@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::transport;
 
-/// How long an address has to itself before the next one is tried as well (RFC 8305, section 5).
+/// Delay before the next address is tried in parallel (RFC 8305, section 5).
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(100);
 
 /// Sockets for outgoing connections only, bound when first needed.
@@ -44,8 +44,8 @@ impl Sockets {
     }
 }
 
-/// Connects to the first of `addresses` that works. Each is tried when the one before has failed or is slow, and the
-/// slow ones go on meanwhile. `connect` must end by itself.
+/// Connects to the first of `addresses` that works. Each is tried when the previous one has failed or is slow, and slow
+/// attempts continue in parallel. `connect` must have its own timeout.
 ///
 /// # Errors
 /// The error of each address, in the order in which they failed.

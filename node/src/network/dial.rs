@@ -1,8 +1,8 @@
-//! Keeps this node's way to the peers that it dials: those with a greater slot; the others dial it.
+//! Outgoing peer connections. A node dials the peers with a higher slot, and is dialled by the others.
 //!
-//! One direction a pair, so there is never a question which of two connections counts: the newest. A restarted peer
-//! is found again within a second: its socket resets connections that it has forgotten, and an unanswered dial is
-//! repeated at once, while a refused one backs off.
+//! Each pair of nodes connects in one direction only, so the newest connection always replaces the previous one. A
+//! restarted peer is reconnected within about a second: it sends stateless resets for its old connections, and an
+//! unanswered dial is retried almost immediately. A refused dial is retried with exponential backoff.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -23,17 +23,18 @@ use crate::client_protocol::CloseCode;
 use crate::network::identity::SERVER_NAME;
 use crate::peer_protocol::PEER_ALPN;
 
-/// Longest wait for the answer to a dial; the first packet is repeated after 60 ms, 180 ms, 420 ms.
+/// Minimum timeout of a dial. QUIC retransmits the first packet after 60 ms, 180 ms and 420 ms.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a first look-up is waited for before the log says so. It goes on, and the next dial uses its answer.
+/// How long a dial waits for a name's first DNS look-up. The look-up continues after that, and a later dial uses its
+/// result.
 const DNS_WAIT: Duration = Duration::from_secs(2);
-/// First pause after a dial that failed, and the pause after one that nobody answered.
+/// The initial backoff after a failed dial, and the fixed delay after an unanswered one.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
-/// Longest pause.
+/// The maximum backoff.
 const LAST_PAUSE: Duration = Duration::from_secs(1);
-/// A session that lasted so long was a good one.
+/// A session that lasts longer than this resets the backoff.
 const GOOD_SESSION: Duration = Duration::from_secs(2);
-/// Most reasons that are remembered as logged for one peer.
+/// Maximum number of failure reasons remembered per peer to suppress repeated log lines.
 const MAX_REASONS: usize = 16;
 
 /// Why a dial failed.
@@ -41,7 +42,7 @@ const MAX_REASONS: usize = 16;
 pub(crate) enum DialError {
     #[error(transparent)]
     Dns(#[from] DnsError),
-    #[error("the node at {0} has another key, {1}")]
+    #[error("the node at {0} has an unexpected key, {1}")]
     OtherKey(SocketAddr, PublicKey),
     #[error("no answer")]
     Silent,
@@ -51,7 +52,7 @@ pub(crate) enum DialError {
     Refused(String),
 }
 
-/// Dials every peer that is this node's to dial, also those that come later.
+/// Spawns a dial loop for every peer with a higher slot, including peers that are added later.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let mut directory = shared.directory.clone();
     let mut begun = BTreeSet::new();
@@ -71,7 +72,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Keeps a session with one peer as long as the node runs.
+/// Maintains a session with one peer until the network is closed.
 async fn keep(shared: Arc<Shared>, slot: Slot) {
     let mut pause = FIRST_PAUSE;
     let mut said = BTreeSet::new();
@@ -123,18 +124,18 @@ async fn keep(shared: Arc<Shared>, slot: Slot) {
     }
 }
 
-/// Logs why a peer is not reached, once for each address and reason.
+/// Logs why a peer is unreachable, once for each address and reason.
 fn tell(slot: Slot, address: &str, error: &DialError, said: &mut BTreeSet<(String, String)>) {
     if said.len() >= MAX_REASONS {
         said.clear();
     }
     let reason = error.to_string();
     if said.insert((address.to_owned(), reason.clone())) {
-        tracing::warn!(peer = %slot, address, reason, "peer is not reached; dialling on");
+        tracing::warn!(peer = %slot, address, reason, "cannot reach peer; retrying");
     }
 }
 
-/// Why a connection that was made was not accepted.
+/// Why a connection that completed its handshake did not become a session.
 fn refusal(connection: &quinn::Connection) -> DialError {
     match connection.close_reason() {
         Some(error) => dial_error(&error),
@@ -150,7 +151,8 @@ fn dial_error(error: &quinn::ConnectionError) -> DialError {
     }
 }
 
-/// Waits until the peer is in the directory. It may have several keys or addresses, which take turns.
+/// Waits until the peer is in the directory. If it has several keys or addresses, successive attempts rotate through
+/// them.
 async fn known(shared: &Shared, slot: Slot, attempt: usize) -> PeerAddress {
     loop {
         let found = shared.directory.borrow().peer(slot, attempt).cloned();
@@ -161,7 +163,7 @@ async fn known(shared: &Shared, slot: Slot, attempt: usize) -> PeerAddress {
     }
 }
 
-/// A connection to the peer's address on which the peer has shown its key; it may still refuse ours.
+/// Connects to the peer and authenticates it. The peer may still refuse this node's key afterwards.
 pub(crate) async fn connect(shared: &Shared, peer: &PeerAddress, alpn: &[u8]) -> Result<quinn::Connection, DialError> {
     let addresses = resolve(std::slice::from_ref(&peer.address), DNS_WAIT).await?;
     let limit = DIAL_TIMEOUT.max(shared.settings.handshake_timeout.mul_f64(0.5));
@@ -170,7 +172,7 @@ pub(crate) async fn connect(shared: &Shared, peer: &PeerAddress, alpn: &[u8]) ->
         made.unwrap_or(Err(DialError::Silent))
     };
     first_to_connect(addresses, dial).await.map_err(|errors| {
-        // What a node has said explains more than an address that is silent.
+        // Prefer an explicit error from one address to a timeout from another.
         let is_silent = |error: &DialError| matches!(error, DialError::Silent);
         errors.into_iter().min_by_key(is_silent).unwrap_or(DialError::Silent)
     })
@@ -205,7 +207,7 @@ fn longer(pause: Duration) -> Duration {
     pause.saturating_mul(2).min(LAST_PAUSE)
 }
 
-/// Between half of `pause` and all of it, so that nodes do not act in step.
+/// A random duration between half of `pause` and all of it, so that nodes do not retry in lockstep.
 pub(crate) fn jittered(pause: Duration) -> Duration {
     let chance = quipu_crypto::random::bytes::<1>().unwrap_or([u8::MAX]);
     let share = f64::from(u8::from_be_bytes(chance)) / f64::from(u8::MAX);

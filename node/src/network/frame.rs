@@ -1,7 +1,7 @@
-//! Keeps the framing of every stream: 4 bytes big-endian length, then the canonical postcard bytes of one value.
+//! Stream framing: a 4-byte big-endian length, followed by the canonical postcard encoding of one value.
 //!
-//! Invariants: a length above the cap is refused before anything is read for it; memory grows with what has arrived,
-//! not with what was announced; a value that does not re-encode to its bytes is refused. Knows no connection.
+//! A length above the limit is rejected without waiting for the payload. Memory grows with the bytes received, not with
+//! the announced length. A value is rejected unless it re-encodes to the same bytes.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_ledger::codec::{self, DecodeError};
@@ -11,64 +11,64 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::peer_protocol::{MAX_PEER_FRAME_BYTES, PeerFrame};
 
-/// Bytes of the length before each frame.
+/// Size of the length prefix, in bytes.
 const LENGTH_BYTES: usize = 4;
-/// Room that is made for reading at a time, at least.
+/// The number of bytes reserved when the read buffer runs low.
 const READ_BYTES: usize = 64 * 1024;
-/// Frames up to here are copied together into one chunk; longer ones are handed over as they are.
+/// Frames up to this size are copied into a shared buffer. Longer ones are written without copying.
 const SMALL_FRAME: usize = 16 * 1024;
 
-/// Why a stream of frames ended badly.
+/// Why a frame could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
-    /// A frame is announced that is longer than allowed.
-    #[error("a frame of {length} bytes, at most {cap} are allowed")]
+    /// The length prefix exceeds the limit.
+    #[error("frame of {length} bytes exceeds the limit of {cap} bytes")]
     TooLong {
-        /// Announced.
+        /// The announced length, in bytes.
         length: usize,
-        /// Longest allowed.
+        /// The maximum length, in bytes.
         cap: usize,
     },
     /// The stream ended within a frame.
     #[error("the stream ended within a frame")]
     Cut,
-    /// The bytes are not a value.
+    /// The payload is malformed or not canonical.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// The stream broke.
+    /// Reading from the stream failed.
     #[error(transparent)]
     Stream(#[from] std::io::Error),
 }
 
 impl FrameError {
-    /// Whether the other side broke the protocol, as opposed to having gone away.
+    /// Whether the other side violated the protocol, as opposed to disconnecting.
     pub(crate) const fn is_protocol(&self) -> bool {
         matches!(self, Self::TooLong { .. } | Self::Decode(_))
     }
 }
 
-/// The bytes of a frame between nodes, without its length.
+/// Encodes a peer frame, without the length prefix.
 #[must_use]
 pub fn encode_frame(frame: &PeerFrame) -> Bytes {
     codec::encode(frame).into()
 }
 
-/// Reads a frame between nodes from its bytes, strictly.
+/// Decodes a peer frame, without the length prefix.
 ///
 /// # Errors
-/// [`DecodeError`] where it is too long, malformed or not canonical.
+/// A [`DecodeError`] if the input is too long, malformed or not canonical.
 pub fn decode_frame(bytes: &[u8]) -> Result<PeerFrame, DecodeError> {
     codec::decode(bytes, MAX_PEER_FRAME_BYTES)
 }
 
-/// A value with its length before it.
+/// Encodes a value with its length prefix.
 pub(crate) fn framed<T: Serialize>(value: &T) -> Bytes {
     let mut batch = Batch::default();
     batch.push(&codec::encode(value).into());
     batch.small.freeze()
 }
 
-/// Reads frames from a stream. Dropping a waiting [`Self::next`] loses nothing.
+/// Reads frames from a stream. [`Self::next`] is cancel-safe.
 #[derive(Debug)]
 pub(crate) struct FrameReader<R> {
     source: R,
@@ -77,7 +77,7 @@ pub(crate) struct FrameReader<R> {
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    /// Frames of at most `cap` bytes.
+    /// Creates a reader for frames of at most `cap` bytes.
     pub(crate) fn new(source: R, cap: usize) -> Self {
         Self {
             source,
@@ -86,7 +86,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// The next frame's bytes, or none where the stream ended after a whole frame.
+    /// The payload of the next frame, or `None` if the stream ended at a frame boundary.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
         self.next_with_progress(|| {}).await
     }
@@ -113,7 +113,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// The next frame as a value, strictly.
+    /// Reads the next frame and decodes it. Only the canonical encoding is accepted.
     pub(crate) async fn value<T: Serialize + DeserializeOwned>(&mut self) -> Result<Option<T>, FrameError> {
         match self.next().await? {
             Some(frame) => Ok(Some(codec::decode(&frame, self.cap)?)),
@@ -121,7 +121,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// The next frames may have another cap.
+    /// Changes the size limit for subsequent frames.
     pub(crate) const fn set_cap(&mut self, cap: usize) {
         self.cap = cap;
     }
@@ -142,7 +142,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-/// Frames on their way into a stream: small ones share a chunk, so that many cost one write.
+/// A batch of frames to write to a stream. Small frames are coalesced, so that many need only one write.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     chunks: Vec<Bytes>,
@@ -150,9 +150,9 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// Adds a frame with its length before it.
+    /// Appends a frame and its length prefix.
     pub(crate) fn push(&mut self, frame: &Bytes) {
-        // Callers cap frames far below 4 GiB; a longer one would be refused by its reader.
+        // Callers limit frames to far less than 4 GiB. The receiver would reject a longer one.
         self.small.put_u32(u32::try_from(frame.len()).unwrap_or(u32::MAX));
         if frame.len() <= SMALL_FRAME {
             self.small.extend_from_slice(frame);
@@ -162,7 +162,7 @@ impl Batch {
         }
     }
 
-    /// Writes all of it; the batch is empty then.
+    /// Writes all frames and empties the batch.
     pub(crate) async fn write(&mut self, stream: &mut quinn::SendStream) -> Result<(), quinn::WriteError> {
         if !self.small.is_empty() {
             self.chunks.push(self.small.split().freeze());

@@ -1,8 +1,8 @@
-//! Keeps who is who in TLS: raw public keys (RFC 7250) both ways, no names, no certificates, no authority.
+//! Mutual TLS authentication with raw Ed25519 public keys (RFC 7250), without host names, certificates or a CA.
 //!
-//! Invariants: TLS 1.3 only; the other side has signed the handshake with the key that it shows; a dialled node has
-//! shown exactly the pinned key; no tickets, no resumption, no early data. An accepted key is proven here and allowed
-//! elsewhere (`accept`), so that a stranger gets a typed code and not a TLS alert.
+//! Only TLS 1.3 is allowed, without session tickets, resumption or early data. Each side signs the handshake with the
+//! key that it presents. The dialling side accepts only the pinned key. The accepting side authenticates any key and
+//! leaves authorisation to the acceptor, so that an unknown key gets a close code instead of a TLS alert.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -23,13 +23,13 @@ use rustls::{
     SignatureScheme,
 };
 
-/// The name that dialled nodes are given; nothing depends on it, and it is not sent.
+/// A placeholder for the server name that rustls requires. It is neither sent nor checked.
 pub(crate) const SERVER_NAME: &str = "node.quipu";
 
-/// Set if a dialled node showed another key than the expected one. The node has not proven that it holds this key.
+/// Set if a dialled node presented an unexpected key. The node has not proven that it holds this key.
 pub(crate) type OtherKey = Arc<OnceLock<PublicKey>>;
 
-/// The node's or client's own key in the form in which TLS signs with it.
+/// The key of this node or client, in the form that rustls signs with.
 #[derive(Clone)]
 pub(crate) struct Identity {
     provider: Arc<CryptoProvider>,
@@ -43,7 +43,7 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// Takes a secret key.
+    /// Converts a secret key for use with rustls.
     pub(crate) fn new(secret: &SecretKey) -> Result<Self, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let der = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(secret.to_pkcs8_der().to_vec()));
@@ -55,7 +55,7 @@ impl Identity {
         })
     }
 
-    /// TLS of the accepting side, for any of these protocols.
+    /// The TLS configuration of the accepting side, for the given ALPN protocols.
     pub(crate) fn server(&self, alpn: &[&[u8]]) -> Result<QuicServerConfig, Error> {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -68,7 +68,7 @@ impl Identity {
         QuicServerConfig::try_from(config).map_err(|error| Error::General(error.to_string()))
     }
 
-    /// TLS of the dialling side: only `expected` will do, and only this protocol.
+    /// The TLS configuration of the dialling side, which accepts only the key `expected` and the protocol `alpn`.
     pub(crate) fn client(&self, expected: PublicKey, alpn: &[u8]) -> Result<(QuicClientConfig, OtherKey), Error> {
         self.client_offering(expected, &[alpn])
     }
@@ -86,7 +86,7 @@ impl Identity {
         Ok((config, other))
     }
 
-    /// The same before QUIC, so that tests can make a worse client of it.
+    /// The underlying rustls configuration, exposed so that tests can build a misbehaving client from it.
     pub(crate) fn client_tls(&self, expected: PublicKey, alpn: &[u8], other: OtherKey) -> Result<ClientConfig, Error> {
         let verifier = PinnedKey {
             other,
@@ -146,7 +146,7 @@ fn no_tls12() -> Result<HandshakeSignatureValid, Error> {
     Err(Error::PeerIncompatible(PeerIncompatible::Tls12NotOffered))
 }
 
-/// Accepting side: any Ed25519 key, proven. Whether it is allowed is decided after the handshake.
+/// The accepting side's verifier, which accepts any Ed25519 key. The key is authorised after the handshake.
 #[derive(Debug)]
 struct AnyKey(WebPkiSupportedAlgorithms);
 
@@ -191,7 +191,7 @@ impl ClientCertVerifier for AnyKey {
     }
 }
 
-/// Dialling side: this one key.
+/// The dialling side's verifier, which accepts only the expected key.
 #[derive(Debug)]
 struct PinnedKey {
     expected: PublicKey,

@@ -1,9 +1,10 @@
-//! Keeps the connections of a node: one session to every peer, one service connection to every client.
+//! The node's QUIC network: one session with each peer, and the connections of clients.
 //!
-//! Invariants: who connects has proven its key in the TLS handshake, and the key is in the [`Directory`] as long as
-//! the connection lives; every `Up` is followed by its `Down` before the next `Up` of that slot; every queue is
-//! bounded. A stranger gets no stream: its connection allows none and is closed with [`CloseCode::Stranger`].
-//! Leaves the meaning of frames to the replica, and of calls to the [`CallHandler`].
+//! Every connection proves its key in the TLS handshake, and is closed if that key leaves the [`Directory`]. A
+//! connection with an unknown key cannot open a stream, and is closed with [`CloseCode::Stranger`]. For each slot,
+//! every `Up` event is followed by its `Down` before the next `Up`. Every queue is bounded.
+//!
+//! This module only transports messages. The replica interprets peer frames, and a [`CallHandler`] client requests.
 
 mod accept;
 pub(crate) mod backlog;
@@ -53,22 +54,22 @@ pub use self::frame::{FrameError, decode_frame, encode_frame};
 pub use self::peers::{Peers, SessionLoad};
 pub use self::runtime::runtime;
 
-/// How long the last packets of a closing node may take.
+/// How long each step of closing waits for the last packets to be delivered.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Another node: where it listens, and the key that it must show there.
+/// A peer's address, and the key that it must present there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAddress {
-    /// Its number in the membership.
+    /// The peer's slot in the membership.
     pub slot: Slot,
-    /// Its key; any other is refused.
+    /// The peer's public key. Any other key is refused.
     pub key: PublicKey,
     /// `host:port`, resolved at each dial.
     pub address: String,
 }
 
-/// Who may connect now. Replaced as a whole when the membership changes; connections whose key is no longer in it
-/// are closed.
+/// The keys that may currently connect, and the peers' addresses. It is replaced as a whole when the membership
+/// changes, and connections whose key it no longer contains are closed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Directory {
     /// The other nodes, without this one.
@@ -77,31 +78,32 @@ pub struct Directory {
     pub members: BTreeSet<PublicKey>,
 }
 
-/// How a node is reached and how long it waits for what.
+/// The listen address, limits and timeouts of a node's network.
 #[derive(Clone, Debug)]
 pub struct NetworkSettings {
-    /// UDP address to listen on; port 0 takes a free one.
+    /// The UDP address to listen on. Port 0 selects a free port.
     pub listen: SocketAddr,
-    /// This node.
+    /// This node's slot.
     pub slot: Slot,
-    /// The network; a peer of another one is refused.
+    /// The network id. Peers of another network are refused.
     pub network: NetworkId,
-    /// Most connections of clients at a time.
+    /// Maximum number of concurrent client connections.
     pub max_clients: usize,
-    /// Most handshakes at a time; from half of it on, an address must prove itself first (QUIC retry).
+    /// Maximum number of concurrent handshakes. Above half of this, new connections must validate their address first
+    /// (QUIC Retry).
     pub max_handshakes: usize,
-    /// A connection that is silent for so long is gone.
+    /// A connection that receives nothing for this long is closed.
     pub idle_timeout: Duration,
-    /// How often a quiet connection to a peer is kept alive.
+    /// Interval between keep-alive packets on an idle connection.
     pub keep_alive: Duration,
-    /// Longest handshake; for a peer, until its first preamble is here as well.
+    /// Timeout of the TLS handshake, and separately of the exchange of preambles with a peer.
     pub handshake_timeout: Duration,
-    /// How long calls that wait may still be answered after [`Network::close`] began.
+    /// How long pending client requests may take to finish after [`Network::close`] is called.
     pub drain_timeout: Duration,
 }
 
 impl NetworkSettings {
-    /// The usual times and caps.
+    /// Creates settings with the default limits and timeouts.
     #[must_use]
     pub fn new(listen: SocketAddr, slot: Slot, network: NetworkId) -> Self {
         Self {
@@ -117,7 +119,7 @@ impl NetworkSettings {
         }
     }
 
-    /// Lengthens the timeouts for slow links, so that no connection is given up sooner than a leader would be.
+    /// Lengthens the timeouts for slow links, so that a connection never times out before the election timeout.
     pub(crate) fn with_timing(mut self, timing: &Timing) -> Self {
         let election = Duration::from_millis(timing.engine_settings().election_max_ms);
         self.idle_timeout = self.idle_timeout.max(election.saturating_mul(2));
@@ -126,45 +128,45 @@ impl NetworkSettings {
     }
 }
 
-/// What happens on the connections to peers, in order for each session and class.
+/// An event on a peer session. Frames are ordered within each session and traffic class.
 #[derive(Debug)]
 pub enum PeerEvent {
-    /// A peer can be reached: both sides have accepted each other.
+    /// A session was established: both sides have accepted each other.
     Up {
-        /// Who.
+        /// The peer's slot.
         slot: Slot,
-        /// Larger than every session before it in this process.
+        /// The new session's id, which is greater than all earlier ones in this process.
         session: SessionId,
     },
-    /// That session has ended; what was sent and not received is lost.
+    /// A session has ended. Frames still in flight are lost.
     Down {
-        /// Who.
+        /// The peer's slot.
         slot: Slot,
-        /// Which.
+        /// The id of the session that ended.
         session: SessionId,
     },
-    /// A frame came in, decoded strictly and not yet judged.
+    /// A frame was received and decoded. Its contents have not been validated.
     Frame {
-        /// From whom.
+        /// The sender's slot.
         from: Slot,
-        /// On which session.
+        /// The session on which the frame arrived.
         session: SessionId,
-        /// What.
+        /// The decoded frame.
         frame: Box<PeerFrame>,
-        /// When.
+        /// When the frame was received.
         since: Instant,
     },
 }
 
-/// Answers calls of clients.
+/// Handles the requests of authenticated clients.
 pub trait CallHandler: Send + Sync + 'static {
-    /// Takes a transaction of a member and returns at once; its fate is told by `reply`, whenever that is known.
+    /// Accepts a transaction without blocking. The outcome is sent through `reply` once it is known.
     fn submit(&self, caller: PublicKey, transaction: Vec<u8>, reply: Reply);
 
-    /// Answers any other call of a member. The future is dropped when the client goes away.
+    /// Handles any request other than a submission. The future is dropped if the client disconnects.
     fn call(&self, caller: PublicKey, call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>>;
 
-    /// Answers a call of `quipu-client/2`. By default the answer is *busy*, so the client asks another node.
+    /// Handles a request of `quipu-client/2`. By default the response is *busy*, so the client tries another node.
     fn call_extended(
         &self,
         _caller: PublicKey,
@@ -177,23 +179,24 @@ pub trait CallHandler: Send + Sync + 'static {
 /// Why the network did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// The address cannot be listened on.
+    /// The UDP socket cannot be bound.
     #[error("cannot listen on UDP {address}: {source}; is another node running there?")]
     Listen {
-        /// The address.
+        /// The configured listen address.
         address: SocketAddr,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// TLS does not take the node's key.
+    /// The TLS library rejected the node's key.
     #[error("the node's key cannot be used for TLS: {0}")]
     Key(String),
-    /// Not called from within a runtime.
+    /// [`Network::start`] was called outside a Tokio runtime.
     #[error("the network needs a running tokio runtime")]
     NoRuntime,
 }
 
-/// The sockets, connections and tasks of a node. Dropping it closes them at once; [`Self::close`] is kinder.
+/// The sockets, connections and tasks of a node. Dropping it closes them immediately; [`Self::close`] shuts down
+/// gracefully.
 pub struct Network {
     endpoint: quinn::Endpoint,
     outgoing: Arc<Sockets>,
@@ -201,18 +204,19 @@ pub struct Network {
     peers: Peers,
     clients: Arc<Clients>,
     closing: watch::Sender<Option<CloseCode>>,
-    /// Ends when the last task has ended.
+    /// Closes when the last network task has exited.
     ended: mpsc::Receiver<()>,
     drain: Duration,
 }
 
 impl Network {
-    /// Listens, dials and serves from now on. Must be called within a tokio runtime.
+    /// Starts listening, dialling peers and serving clients. Must be called within a Tokio runtime.
     ///
-    /// `peer_events` may be small: a full one holds back the peers' streams. `calls` serves the clients.
+    /// `peer_events` may be small: when it is full, it applies backpressure to the peers' streams. `calls` handles
+    /// client requests.
     ///
     /// # Errors
-    /// [`NetworkError`].
+    /// A [`NetworkError`] if the socket cannot be bound, the key is unusable or there is no runtime.
     pub fn start(
         settings: NetworkSettings,
         key: &SecretKey,
@@ -260,33 +264,33 @@ impl Network {
         })
     }
 
-    /// Where it listens.
+    /// The address that the socket is bound to.
     #[must_use]
     pub const fn local_addr(&self) -> SocketAddr {
         self.address
     }
 
-    /// The way to send to peers.
+    /// A handle for sending frames to peers.
     #[must_use]
     pub fn peers(&self) -> Peers {
         self.peers.clone()
     }
 
-    /// How many connections clients have now.
+    /// The current number of client connections.
     #[must_use]
     pub fn clients(&self) -> usize {
         self.clients.count()
     }
 
-    /// Tells the same later, also when this is gone.
+    /// A handle to the number of client connections, which may outlive the network.
     #[must_use]
     pub fn count_clients(&self) -> ClientCount {
         ClientCount(Arc::clone(&self.clients))
     }
 
-    /// Stops listening and dialling, lets waiting calls be answered for a short while, closes every connection.
+    /// Stops accepting and dialling, gives pending requests a short time to finish, and closes every connection.
     ///
-    /// Every session still reports its `Down`, unless nobody takes it within 200 ms.
+    /// Every session still reports its `Down`, unless the event queue stays full for 200 ms.
     pub async fn close(mut self, code: CloseCode) {
         self.closing.send_replace(Some(code));
         let _ = timeout(self.drain.saturating_add(CLOSE_TIMEOUT), self.ended.recv()).await;
@@ -304,12 +308,12 @@ impl Network {
     }
 }
 
-/// Tells how many connections clients have.
+/// A handle for reading the number of client connections.
 #[derive(Clone, Debug)]
 pub struct ClientCount(Arc<Clients>);
 
 impl ClientCount {
-    /// Now.
+    /// The current number of client connections.
     #[must_use]
     pub fn now(&self) -> usize {
         self.0.count()

@@ -1,7 +1,7 @@
-//! Keeps the sessions: which connection stands for which peer now, and what waits to be sent on it.
+//! The table of peer sessions, with each session's connection and send queues.
 //!
-//! Invariants: at most one session a slot; numbers of sessions only grow; the newest connection of a peer wins,
-//! because a peer dials only when it has none. Leaves driving a session to `session`.
+//! Each slot has at most one session, and session ids only increase. A new connection replaces the peer's previous one,
+//! because a peer dials only when it has no connection.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,20 +19,20 @@ use super::bulk::Lane;
 use super::queue::Queue;
 use crate::peer_protocol::MAX_PEER_FRAME_BYTES;
 
-/// Most bytes that wait on a session for its control stream.
+/// Capacity of a session's control queue, in bytes.
 const CONTROL_QUEUE: usize = 16 * 1024 * 1024;
-/// For its log stream.
+/// Capacity of a session's log queue, in bytes.
 const LOG_QUEUE: usize = 32 * 1024 * 1024;
-/// For its bulk connection.
+/// Capacity of a session's bulk queue, in bytes.
 const BULK_QUEUE: usize = 16 * 1024 * 1024;
 
 const _: () = assert!(CONTROL_QUEUE > 2 * MAX_PEER_FRAME_BYTES);
 const _: () = assert!(BULK_QUEUE > 2 * MAX_PEER_FRAME_BYTES);
 
-/// Names a session to both of its ends and to nobody else: keying material of its TLS connection.
+/// A secret session identifier that only the two peers know, exported from the TLS connection's keys.
 pub(crate) type SessionTag = [u8; 32];
 
-/// One connection to a peer, as long as it is the one in use.
+/// A session with a peer: its current connection and its send queues.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) slot: Slot,
@@ -42,24 +42,24 @@ pub(crate) struct Session {
     pub(crate) control: Queue,
     pub(crate) log: Queue,
     pub(crate) bulk: Queue,
-    /// Takes the second connection, whoever made it.
+    /// Passes a new bulk connection, dialled or accepted, to the session's task.
     pub(crate) lanes: mpsc::Sender<Lane>,
-    /// Bytes of all frames that were queued.
+    /// The total size of all frames queued so far, in bytes.
     queued: AtomicU64,
-    /// The estimated queue, and the bulk connection whose traffic counts towards it.
+    /// The backlog estimate, and the bulk connection whose traffic counts towards it.
     backlog: Mutex<(Backlog, Option<quinn::Connection>)>,
-    /// Becomes true after its `Down` has been reported.
+    /// Becomes true after the session's `Down` has been reported.
     ended: watch::Sender<bool>,
 }
 
 impl Session {
-    /// Waits until its `Down` has been reported.
+    /// Waits until the session's `Down` has been reported.
     pub(crate) async fn ended(&self) {
         // The sender lives in `self`, so this cannot fail.
         let _ = self.ended.subscribe().wait_for(|ended| *ended).await;
     }
 
-    /// Notes that bulk frames go over this connection from now on.
+    /// Records the session's new bulk connection for the backlog estimate.
     pub(crate) fn use_bulk(&self, bulk: quinn::Connection) {
         let mut backlog = self.backlog.lock().unwrap_or_else(PoisonError::into_inner);
         if backlog.1.is_some() {
@@ -104,7 +104,7 @@ impl Session {
     }
 }
 
-/// Sends to peers. Cheap to clone, usable from any thread.
+/// A handle for sending frames to peers. Cheap to clone, and usable from any thread.
 #[derive(Clone, Debug)]
 pub struct Peers(Arc<Mutex<Sessions>>);
 
@@ -115,7 +115,8 @@ struct Sessions {
 }
 
 impl Peers {
-    /// No sessions yet. Their numbers begin at the time of day, so that logs of two runs can be told apart.
+    /// Creates an empty table. Session ids start at the Unix time in microseconds, so that they differ between runs in
+    /// the logs.
     pub(crate) fn new() -> Self {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self(Arc::new(Mutex::new(Sessions {
@@ -124,11 +125,11 @@ impl Peers {
         })))
     }
 
-    /// Queues an encoded frame ([`super::encode_frame`]) on a session; never blocks.
+    /// Queues an encoded frame ([`super::encode_frame`]) on a session. Never blocks.
     ///
-    /// False where the session has ended, its queue of that class is full or the frame is too long: the frame is
-    /// dropped, as if the network had lost it. True is no promise that it arrives: the session may end, and frames of
-    /// [`Class::Bulk`] may also be lost within a session.
+    /// Returns false and drops the frame if the session has ended, the queue for `class` is full or the frame is too
+    /// long. True does not guarantee delivery: the session may end, and frames of [`Class::Bulk`] may also be lost
+    /// within a session.
     #[must_use]
     pub fn send(&self, to: Slot, session: SessionId, class: Class, frame: Bytes) -> bool {
         if frame.len() > MAX_PEER_FRAME_BYTES {
@@ -149,7 +150,8 @@ impl Peers {
         busy.map(|session| session.slot).collect()
     }
 
-    /// Makes a connection the one in use; gives the one that it replaces, which is to be closed and waited for.
+    /// Registers a connection as the peer's session. Also returns the session that it replaces, which the caller must
+    /// close and wait for.
     pub(crate) fn enter(
         &self,
         slot: Slot,
@@ -202,27 +204,27 @@ impl Peers {
     }
 }
 
-/// How a session gets on: counts since it began.
+/// Statistics of a session's main connection and send queues. The counters start at zero with each session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionLoad {
-    /// With whom.
+    /// The peer's slot.
     pub slot: Slot,
-    /// How long a packet and its acknowledgement take.
+    /// The estimated round-trip time.
     pub round_trip: Duration,
-    /// Packets that were sent.
+    /// The number of packets sent.
     pub sent_packets: u64,
-    /// Those of them that were lost.
+    /// The number of sent packets that were lost.
     pub lost_packets: u64,
-    /// Bytes that were sent, those of UDP and IP aside.
+    /// Bytes sent, excluding UDP and IP headers.
     pub sent_bytes: u64,
-    /// Bytes that came.
+    /// Bytes received, excluding UDP and IP headers.
     pub received_bytes: u64,
-    /// Bytes that wait to be sent.
+    /// Bytes in the send queues.
     pub waiting_bytes: u64,
 }
 
 impl Peers {
-    /// Each session as it is now, in the order of slots.
+    /// The statistics of all sessions, ordered by slot.
     #[must_use]
     pub fn load(&self) -> Vec<SessionLoad> {
         let sessions: Vec<_> = self.lock().current.values().cloned().collect();
@@ -232,14 +234,14 @@ impl Peers {
     }
 }
 
-/// Keeps a session in use; dropping it ends the session, whatever the reason.
+/// A guard for a registered session. Dropping it unregisters the session and marks it as ended.
 pub(crate) struct Entered {
     peers: Peers,
     pub(crate) session: Arc<Session>,
 }
 
 impl Entered {
-    /// From now on nothing more can be queued.
+    /// Unregisters the session, so that no more frames can be queued on it.
     pub(crate) fn leave(&self) {
         self.peers.leave(&self.session);
     }

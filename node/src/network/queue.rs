@@ -1,6 +1,6 @@
-//! Keeps the frames that wait for a stream, bounded in bytes.
+//! A FIFO queue of outgoing frames, bounded in bytes.
 //!
-//! Invariants: pushing never blocks and drops the newest when full; frames leave in the order in which they came.
+//! Pushing never blocks. If the queue is full, the new frame is dropped.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,12 +8,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-/// Most bytes that are taken at a time; what is pushed meanwhile stays in order behind them.
+/// A batch ends with the frame that takes it to this many bytes.
 const TAKE_BYTES: usize = 256 * 1024;
-/// What a frame costs beside its bytes, so that empty ones are bounded too.
+/// Bytes charged for each frame in addition to its length, so that the number of empty frames is bounded too.
 const FRAME_COST: usize = 64;
 
-/// A queue of frames.
+/// The send queue of one stream.
 #[derive(Debug)]
 pub(crate) struct Queue {
     cap: usize,
@@ -29,7 +29,7 @@ struct Waiting {
 }
 
 impl Queue {
-    /// Holds frames of `cap` bytes in all.
+    /// Creates a queue with a capacity of `cap` bytes.
     pub(crate) fn new(cap: usize) -> Self {
         Self {
             cap,
@@ -38,7 +38,7 @@ impl Queue {
         }
     }
 
-    /// Adds a frame; false where there is no room for it.
+    /// Appends a frame. Returns false if it does not fit.
     pub(crate) fn push(&self, frame: Bytes) -> bool {
         let mut waiting = self.lock();
         let bytes = waiting.bytes.saturating_add(cost(&frame));
@@ -52,12 +52,12 @@ impl Queue {
         true
     }
 
-    /// Bytes that wait, with what a frame costs beside its own.
+    /// The queued bytes, including the overhead per frame.
     pub(crate) fn held(&self) -> usize {
         self.lock().bytes
     }
 
-    /// Waits for frames and takes some of them, in order; at least one.
+    /// Waits until the queue is not empty, and removes a batch of the oldest frames.
     pub(crate) async fn take(&self) -> Vec<Bytes> {
         loop {
             let taken = self.take_now();

@@ -1,7 +1,7 @@
-//! DNS look-ups for nodes and clients, with the last good answer for each name.
+//! DNS look-ups for nodes and clients, with a cache of the last good answer for each name.
 //!
-//! A look-up runs on a thread of its own, at most one for each name, and goes on when its caller gives up. A slow or
-//! dead resolver therefore delays only the first connection to a name. The answers are shared by the whole process,
+//! Each look-up runs on a thread of its own, at most one per name, and continues if its caller times out. A slow or
+//! dead resolver therefore delays only the first connection to a name. The cache is shared by the whole process,
 //! because many of its clients are short-lived.
 
 use std::collections::HashMap;
@@ -16,22 +16,22 @@ use tokio::time::{Instant, timeout_at};
 const FRESH_ANSWER_WAIT: Duration = Duration::from_millis(100);
 /// How long glibc can take for a name by default: two tries of 5 s at each of three servers.
 const LONGEST_LOOKUP: Duration = Duration::from_secs(31);
-/// Most addresses that are kept of one name.
+/// Maximum number of addresses cached per name.
 const MAX_ADDRESSES: usize = 16;
-/// Most names that are remembered. A network has far fewer; beyond this, all are forgotten.
+/// Maximum number of cached names. A network has far fewer; if the limit is reached, the cache is cleared.
 const MAX_NAMES: usize = 4_096;
 
-/// By `host:port`.
+/// The cache, keyed by `host:port`.
 static NAMES: LazyLock<Mutex<HashMap<String, watch::Sender<Name>>>> = LazyLock::new(Mutex::default);
 
-/// What is known of a name.
+/// The cache entry of one name.
 #[derive(Clone, Debug, Default)]
 struct Name {
     /// The last good answer.
     addresses: Vec<SocketAddr>,
     /// Why the last look-up failed.
     error: Option<String>,
-    /// When the look-up that is running began.
+    /// When the running look-up started, if one is running.
     asked_at: Option<Instant>,
 }
 
@@ -44,8 +44,8 @@ pub(crate) enum DnsError {
     Slow { name: String },
 }
 
-/// The addresses of all these `host:port` names, in order. Waits at most `patience` for names that were never
-/// resolved, and only while no other has an address.
+/// Resolves all `host:port` names, and returns their addresses in order. If no name has a cached address, waits up to
+/// `patience`; otherwise waits only briefly for fresh answers.
 pub(crate) async fn resolve(names: &[String], patience: Duration) -> Result<Vec<SocketAddr>, DnsError> {
     let literal = |name: &String| name.parse::<SocketAddr>().ok();
     let known: Vec<watch::Receiver<Name>> = names.iter().map(|name| refresh(name, literal(name))).collect();
@@ -54,7 +54,7 @@ pub(crate) async fn resolve(names: &[String], patience: Duration) -> Result<Vec<
     let begun = Instant::now();
     let (mut addresses, mut error) = (Vec::new(), None);
     for (name, mut known) in names.iter().zip(known) {
-        // With an address at hand, a look-up that is already late is not waited for again.
+        // If an address is cached, count from the start of the look-up, so that an overdue one causes no further wait.
         let since = known.borrow().asked_at.filter(|_| has_address).unwrap_or(begun);
         let until = since.checked_add(wait).unwrap_or(since);
         drop(timeout_at(until, known.wait_for(|known| known.asked_at.is_none())).await);

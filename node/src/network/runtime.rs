@@ -1,16 +1,16 @@
-//! Keeps the threads that drive connections, of a node and of the command line alike.
+//! The Tokio runtime for QUIC connections, used by both the node and the command line.
 
 use std::{io, thread};
 
 use tokio::runtime::{Builder, Runtime};
 
-/// A runtime for connections: two threads, and one on a machine of one or two cores.
+/// Builds a runtime with two worker threads, or one on a machine with at most two cores.
 ///
-/// A worker that gets a packet wakes another to look for more. Where cores are few, that one finds nothing and stands
-/// in the way: on two cores, a lone put costs some 5 % more processor time with it.
+/// A worker that receives a packet wakes another to look for more work. With few cores, that only wastes CPU: on two
+/// cores, a second worker adds about 5 % to the CPU time of a single put.
 ///
 /// # Errors
-/// Where the system gives no means to wait for sockets.
+/// If the runtime's I/O driver cannot be created.
 pub fn runtime() -> io::Result<Runtime> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let workers = if cores > 2 { 2 } else { 1 };

@@ -1,9 +1,9 @@
-//! Keeps one client's connection: one bidirectional stream of its own, requests in, answers out as they come.
+//! The server side of a client connection: one bidirectional stream, with responses sent in order of completion.
 //!
-//! Invariants: at most [`MAX_WAITING_REQUESTS`] requests and [`REQUEST_BUDGET`] of their bytes wait, further ones are
-//! answered *busy*; a call begins only when its longest answer has room in [`ANSWER_BUDGET`], and keeps what its
-//! answer takes until that is written. A transaction takes a place and no task: whoever learns its fate answers.
-//! Several answers leave in one write. Knows no ledger: the handler does.
+//! At most [`MAX_WAITING_REQUESTS`] requests, totalling [`REQUEST_BUDGET`] bytes, may be pending. Further requests get
+//! the response *busy*. A request starts only after it has reserved its largest possible response in [`ANSWER_BUDGET`],
+//! and holds the actual size until the response is written. A submitted transaction counts as pending but needs no
+//! task, because the thread that learns its outcome sends the response. Responses are written in batches.
 
 use std::sync::Arc;
 
@@ -28,22 +28,22 @@ use crate::client_protocol::{
 use crate::limits::RETRY_AFTER_MS;
 use crate::reply::Reply;
 
-/// Most bytes of requests that wait on one connection.
+/// Maximum total size of a connection's pending requests, in bytes.
 const REQUEST_BUDGET: usize = 64 * 1024 * 1024;
-/// Most bytes of answers that are made or wait to be written on one connection.
+/// Maximum total size of a connection's reserved and unwritten responses, in bytes.
 const ANSWER_BUDGET: usize = 32 * 1024 * 1024;
-/// Most calls of one connection that wait for something to happen ([`Call::waits`]).
+/// Maximum number of long-polling requests ([`Call::waits`]) per connection.
 const MAX_AWAITS: usize = 64;
-/// Longest answer that is neither a value nor a page nor a block.
+/// Maximum size of a response that carries no value, page, proof or block, in bytes.
 const SMALL_ANSWER: usize = 4 * 1024;
-/// Longest answer to [`Call::Measures`]: every bucket of every stage full, and every thread named.
+/// Maximum size of the response to [`Call::Measures`], with every histogram bucket in use and every thread listed.
 const LONGEST_MEASURES: usize = 128 * 1024;
-/// Answers that are written at a time, and most refusals that wait to be written.
+/// Maximum number of responses per write, and of *busy* responses waiting to be written.
 const OUTGOING: usize = 512;
 
 const _: () = assert!(MAX_WAITING_REQUESTS * SMALL_ANSWER <= ANSWER_BUDGET);
 
-/// What one connection may hold at a time.
+/// The resource limits of one connection.
 struct Budget {
     waiting: Arc<Semaphore>,
     requests: Arc<Semaphore>,
@@ -52,7 +52,7 @@ struct Budget {
     refusals: Arc<Semaphore>,
 }
 
-/// Given back when dropped.
+/// A pending request's share of the connection's limits, released on drop.
 struct Charge {
     _waiting: OwnedSemaphorePermit,
     _request: OwnedSemaphorePermit,
@@ -70,7 +70,7 @@ impl Budget {
         }
     }
 
-    /// A place for a request, or none where the client must come back later.
+    /// Reserves capacity for a request of `bytes` bytes. Returns `None` if the client must retry later.
     fn charge(&self, call: &AnyCall, bytes: usize) -> Option<Charge> {
         let bytes = u32::try_from(bytes).ok()?;
         let waits = call.waits();
@@ -86,14 +86,14 @@ impl Budget {
     }
 }
 
-/// An answer on its way to the writer, with what it holds until it is written: so there are only so many.
+/// A response queued for the writer. It holds its permits until it is written, which bounds the queue.
 struct Outgoing {
     frame: Bytes,
     _place: Option<Charge>,
     _room: Option<OwnedSemaphorePermit>,
 }
 
-/// Serves a client until it goes, is no longer allowed, or the node closes.
+/// Serves a client until it disconnects, its key is revoked or the network is closed.
 pub(crate) async fn run(shared: &Arc<Shared>, caller: PublicKey, connection: quinn::Connection) {
     let stream = tokio::select! {
         stream = connection.accept_bi() => stream,
@@ -137,12 +137,12 @@ pub(crate) async fn run(shared: &Arc<Shared>, caller: PublicKey, connection: qui
     writer.abort();
     match end {
         Some(code) => close(&connection, code),
-        // The client has ended its stream: it is done.
+        // The client finished its stream, so close without an error.
         None => connection.close(VarInt::from_u32(0), b""),
     }
 }
 
-/// The parts of a connection that its calls share.
+/// The state that a connection's requests share.
 struct Service {
     caller: PublicKey,
     handler: Arc<dyn CallHandler>,
@@ -151,7 +151,7 @@ struct Service {
 }
 
 impl Service {
-    /// Begins a call for each request until the stream ends: none where it ended well.
+    /// Dispatches requests until the stream ends. Returns a close code if the client violated the protocol.
     async fn read(&mut self, mut reader: FrameReader<RecvStream>, calls: &mut JoinSet<()>) -> End {
         loop {
             while calls.try_join_next().is_some() {}
@@ -163,7 +163,7 @@ impl Service {
             let (number, call) = match AnyCall::decode_request(&bytes) {
                 Ok(request) => request,
                 Err(error) => {
-                    tracing::warn!(client = %self.caller, %error, "a request that is none");
+                    tracing::warn!(client = %self.caller, %error, "client sent a malformed request");
                     return Some(CloseCode::Protocol);
                 }
             };
@@ -178,7 +178,7 @@ impl Service {
         let outgoing = self.outgoing.clone();
         let caller = self.caller;
         if let AnyCall::Base(Call::Submit { transaction }) = call {
-            // What it is answered with is small: its place alone bounds it.
+            // The response is small, so the limit on pending requests is enough to bound its memory.
             let reply = Reply::new(move |answer| {
                 let frame = encode(number, answer);
                 let (_place, _room) = (Some(charge), None);
@@ -197,7 +197,7 @@ impl Service {
                 AnyCall::Extended(call) => handler.call_extended(caller, call).await,
             };
             let frame = encode(number, answer);
-            // What the answer does not take is free for others at once.
+            // Release the unused part of the reservation now.
             let spare = room.num_permits().saturating_sub(frame.len());
             drop(room.split(spare));
             let (_place, _room) = (Some(charge), Some(room));
@@ -205,7 +205,7 @@ impl Service {
         });
     }
 
-    /// Tells the client to come back later. Waits where it does not take its answers: then it is read no further.
+    /// Responds with *busy*. If the client is not reading its responses, this waits, which stops reading its requests.
     async fn busy(&self, number: u64, call: &AnyCall) -> Option<()> {
         let answer = match call {
             AnyCall::Base(Call::Submit { .. }) => Answer::Rejected(Rejection::Busy {
@@ -220,7 +220,7 @@ impl Service {
     }
 }
 
-/// Longest answer that a call can get, bytes.
+/// The bytes to reserve for the response to `call`.
 fn longest_answer(call: &AnyCall) -> u32 {
     let bytes = match call {
         AnyCall::Base(call) => longest_base_answer(call),
@@ -238,7 +238,7 @@ const fn longest_base_answer(call: &Call) -> usize {
         Call::Get { .. } => MAX_TRANSACTION_BYTES.saturating_add(SMALL_ANSWER),
         Call::Prove { .. } => MAX_RECEIPT_BYTES.saturating_add(SMALL_ANSWER),
         Call::ProveState { .. } => MAX_PROOF_BYTES.saturating_add(SMALL_ANSWER),
-        // It may wait long, so it does not hold what its answer may take; how many there are is bounded instead.
+        // These may wait a long time, so they reserve little. `MAX_AWAITS` bounds their number instead.
         Call::Await { .. } | Call::AwaitCertified { .. } | Call::Backup { .. } => SMALL_ANSWER,
         Call::Scan { .. } | Call::History { .. } | Call::Block { .. } | Call::Membership | Call::Supply(_) => {
             MAX_RESPONSE_BYTES
@@ -246,18 +246,21 @@ const fn longest_base_answer(call: &Call) -> usize {
     }
 }
 
-/// The bytes of a response; an answer that is too long becomes one that says so.
+/// Encodes a response, or an error response if it would exceed the size limit.
 fn encode(number: u64, answer: Answer) -> Bytes {
     let bytes = codec::encode(&Response { number, answer });
     if bytes.len() <= MAX_RESPONSE_BYTES {
         return bytes.into();
     }
-    let detail = format!("its answer has {} bytes; ask for less at a time", bytes.len());
+    let detail = format!(
+        "the response would have {} bytes, which exceeds the limit; request less at a time",
+        bytes.len()
+    );
     let answer = Answer::Unavailable(Unavailable::Invalid(detail));
     codec::encode(&Response { number, answer }).into()
 }
 
-/// Writes answers until no more can come or the stream is gone.
+/// Writes responses until the channel closes or the stream fails.
 async fn write(mut stream: SendStream, mut answers: mpsc::UnboundedReceiver<Outgoing>) {
     let mut batch = Batch::default();
     let mut taken = Vec::new();
@@ -277,7 +280,7 @@ async fn write(mut stream: SendStream, mut answers: mpsc::UnboundedReceiver<Outg
         }
         taken.clear();
     }
-    // All is written: wait until it has also arrived.
+    // Wait until the client has acknowledged everything.
     if stream.finish().is_ok() {
         let _ = stream.stopped().await;
     }

@@ -1,8 +1,9 @@
-//! Keeps one session with a peer from its first stream to its `Down`, the same on both sides.
+//! The life cycle of a peer session, which is the same on the dialling and the accepting side.
 //!
-//! Two unidirectional streams each way, control before log, each beginning with a preamble. A session is up when the
-//! other side's first preamble has been read: that, not the handshake, is its consent. Invariants: frames of a stream
-//! are reported in order; a full event queue stops the streams; no frame is reported after its session's `Down`.
+//! Each side opens two unidirectional streams, control and then log, and starts each with a preamble. The session is up
+//! once the peer's first preamble has been read, because the TLS handshake alone does not show that the peer has
+//! authorised this node. Frames of a stream are reported in order, and never after the session's `Down`. A full event
+//! queue applies backpressure to the streams.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,32 +26,32 @@ use super::{PeerAddress, PeerEvent};
 use crate::client_protocol::CloseCode;
 use crate::peer_protocol::{MAX_PEER_FRAME_BYTES, PEER_VERSION, Preamble};
 
-/// Longest preamble, bytes.
+/// Maximum size of a preamble, in bytes.
 pub(crate) const MAX_PREAMBLE_BYTES: usize = 64;
-/// Label of the keying material that names a session.
+/// The TLS exporter label for the session tag.
 const TAG_LABEL: &[u8] = b"quipu session";
-/// How long the end of a session may wait for its event once the node closes.
+/// How long a `Down` event may wait for space in the event queue once the network is closing.
 const LAST_EVENT: Duration = Duration::from_millis(200);
 
-/// Why a connection to a peer ended. None where the other side went away or closed it.
+/// The code with which to close a connection. `None` if the other side has disconnected or closed it already.
 pub(crate) type End = Option<CloseCode>;
 
-/// Who is at the other end.
+/// The peer at the other end of a session.
 pub(crate) struct Peer {
     pub(crate) slot: Slot,
     pub(crate) key: PublicKey,
-    /// Where it was dialled; none where it has dialled.
+    /// The address that this node dialled, or `None` if the peer dialled.
     pub(crate) dialled: Option<PeerAddress>,
 }
 
-/// The streams of a session, the first preamble of the other side read.
+/// This node's two outgoing streams, and the peer's first stream with its preamble consumed.
 struct Streams {
     control: SendStream,
     log: SendStream,
     first: FrameReader<RecvStream>,
 }
 
-/// Runs a session on a proven connection until it ends. True where it was up.
+/// Runs a session on an authenticated connection until it ends. Returns whether the session came up.
 pub(crate) async fn run(shared: &Arc<Shared>, peer: Peer, connection: quinn::Connection) -> bool {
     let opened = timeout(shared.settings.handshake_timeout, open(shared, peer.slot, &connection)).await;
     let streams = match opened {
@@ -81,7 +82,7 @@ pub(crate) async fn run(shared: &Arc<Shared>, peer: Peer, connection: quinn::Con
     true
 }
 
-/// Reports the session up, drives it, reports it down.
+/// Reports `Up`, runs the session, and reports `Down`.
 async fn up_and_down(
     shared: &Arc<Shared>,
     peer: &Peer,
@@ -116,7 +117,7 @@ async fn up_and_down(
     tokio::select! {
         _ = &mut down => {}
         _ = shared.closed() => {
-            // Its reader may be the one who waits for the network to close.
+            // The receiver of the events may itself be waiting for the network to close, so do not wait forever.
             let _ = timeout(LAST_EVENT, down).await;
         }
     }
@@ -126,7 +127,7 @@ async fn up_and_down(
 async fn open(shared: &Shared, slot: Slot, connection: &quinn::Connection) -> Result<Streams, End> {
     let preamble = framed(&preamble(shared, slot));
     let control = begin(connection, &preamble).await.ok_or(None)?;
-    // Fails only on a stream that is gone, which the next use shows.
+    // This fails only if the stream is closed, which the next write detects.
     let _ = control.set_priority(1);
     let log = begin(connection, &preamble).await.ok_or(None)?;
     let first = connection.accept_uni().await.map_err(|_| None)?;
@@ -134,7 +135,7 @@ async fn open(shared: &Shared, slot: Slot, connection: &quinn::Connection) -> Re
     Ok(Streams { control, log, first })
 }
 
-/// What this node says first on every stream to that peer.
+/// The preamble that this node sends at the start of every stream to the peer `to`.
 pub(crate) fn preamble(shared: &Shared, to: Slot) -> Preamble {
     Preamble {
         version: PEER_VERSION,
@@ -151,7 +152,7 @@ pub(crate) async fn begin(connection: &quinn::Connection, first: &Bytes) -> Opti
     Some(stream)
 }
 
-/// Takes a stream of the other side: its preamble must be the one that is expected of it.
+/// Reads the preamble of an incoming stream, and checks its version, network and slots.
 pub(crate) async fn accept(shared: &Shared, from: Slot, stream: RecvStream) -> Result<FrameReader<RecvStream>, End> {
     let mut reader = FrameReader::new(stream, MAX_PREAMBLE_BYTES);
     let expected = Preamble {
@@ -162,7 +163,7 @@ pub(crate) async fn accept(shared: &Shared, from: Slot, stream: RecvStream) -> R
     match reader.value::<Preamble>().await {
         Ok(Some(given)) if given == expected => Ok(reader),
         Ok(Some(given)) => {
-            tracing::warn!(peer = %from, ?given, ?expected, "a stream for another version, network or node");
+            tracing::warn!(peer = %from, ?given, ?expected, "peer's stream preamble has the wrong version, network or slot");
             Err(Some(CloseCode::Protocol))
         }
         Ok(None) => Err(Some(CloseCode::Protocol)),
@@ -170,12 +171,12 @@ pub(crate) async fn accept(shared: &Shared, from: Slot, stream: RecvStream) -> R
     }
 }
 
-/// What a failed read means for its connection.
+/// The close code for a failed read.
 pub(crate) fn end_of(error: &FrameError) -> End {
     error.is_protocol().then_some(CloseCode::Protocol)
 }
 
-/// Moves frames until something ends the session. All its tasks are gone when this returns.
+/// Sends and receives frames until the session ends. All of the session's tasks have stopped when this returns.
 async fn drive(
     shared: &Arc<Shared>,
     peer: &Peer,
@@ -243,7 +244,7 @@ impl Second {
     }
 }
 
-/// Writes what is queued until the stream ends.
+/// Writes queued frames until the stream is closed.
 async fn write(mut stream: SendStream, queue: &Queue) -> End {
     let mut batch = Batch::default();
     loop {
@@ -260,7 +261,7 @@ async fn write(mut stream: SendStream, queue: &Queue) -> End {
     }
 }
 
-/// Takes the peer's second stream, for the log, and reads it.
+/// Accepts and reads the peer's second stream, which carries the log.
 async fn read_second(shared: Arc<Shared>, session: Arc<Session>) -> End {
     let stream = session.connection.accept_uni().await.ok()?;
     match accept(&shared, session.slot, stream).await {
@@ -281,7 +282,7 @@ async fn read(shared: Arc<Shared>, session: Arc<Session>, mut reader: FrameReade
         let frame = match decode_frame(&bytes) {
             Ok(frame) => frame,
             Err(error) => {
-                tracing::warn!(peer = %session.slot, %error, "a frame that is none");
+                tracing::warn!(peer = %session.slot, %error, "peer sent a malformed frame");
                 return Some(CloseCode::Protocol);
             }
         };

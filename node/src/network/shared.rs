@@ -1,6 +1,6 @@
-//! Keeps what every connection of a node needs: who may connect, where events go, when to stop.
+//! The state shared by all of a node's connection tasks.
 //!
-//! Invariant: whoever holds it is a task of this network; [`super::Network::close`] waits until nobody does.
+//! Only network tasks hold it, and [`super::Network::close`] waits until all of them have dropped it.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,30 +16,30 @@ use super::transport::Times;
 use super::{CallHandler, Directory, NetworkSettings, PeerAddress, PeerEvent};
 use crate::client_protocol::CloseCode;
 
-/// Most connections of one client key at a time.
+/// Maximum number of concurrent connections per client key.
 const MAX_CONNECTIONS_PER_CLIENT: usize = 64;
 
-/// See the module.
+/// The settings, sockets and channels that every connection task uses.
 pub(crate) struct Shared {
     pub(crate) settings: NetworkSettings,
     pub(crate) identity: Identity,
     /// The listening socket. Peers are dialled from it too, if it has their IP version.
     pub(crate) endpoint: quinn::Endpoint,
-    /// For peers with the other IP version.
+    /// Sockets for dialling peers whose IP version the listening socket lacks.
     pub(crate) outgoing: Arc<Sockets>,
     pub(crate) directory: watch::Receiver<Arc<Directory>>,
     pub(crate) events: mpsc::Sender<PeerEvent>,
     pub(crate) peers: Peers,
     pub(crate) calls: Arc<dyn CallHandler>,
     pub(crate) clients: Arc<Clients>,
-    /// Some once the node closes.
+    /// The close code, once the network is closing.
     pub(crate) closing: watch::Receiver<Option<CloseCode>>,
-    /// Closed when the last task has let go of this.
+    /// Dropped with the last task, which signals that all tasks have exited.
     pub(crate) _alive: mpsc::Sender<()>,
 }
 
 impl Shared {
-    /// Times of connections between peers, and of those that clients make.
+    /// The idle timeout and keep-alive interval from the settings.
     pub(crate) const fn times(&self) -> Times {
         Times {
             idle: self.settings.idle_timeout,
@@ -47,26 +47,26 @@ impl Shared {
         }
     }
 
-    /// The code to close with, once the node closes.
+    /// Waits until the network is closing, and returns the close code.
     pub(crate) async fn closed(&self) -> CloseCode {
         let mut closing = self.closing.clone();
-        // Where the network was dropped without closing, the sender is gone.
+        // The sender is gone if the network was dropped without being closed.
         let code = closing.wait_for(Option::is_some).await.ok().and_then(|code| *code);
         code.unwrap_or(CloseCode::Stopping)
     }
 
-    /// Waits until the directory no longer holds what a connection rests on.
+    /// Waits until the directory no longer satisfies `holds`.
     pub(crate) async fn until_not(&self, holds: impl Fn(&Directory) -> bool + Send) {
         let mut directory = self.directory.clone();
         if directory.wait_for(|directory| !holds(directory)).await.is_err() {
-            // Its owner is gone and the membership stays as it is.
+            // The sender is gone, so the directory will never change again.
             std::future::pending::<()>().await;
         }
     }
 }
 
 impl Directory {
-    /// Where to find that slot at this attempt.
+    /// The address to dial for `slot`. Successive attempts rotate through the slot's entries.
     pub(crate) fn peer(&self, slot: Slot, attempt: usize) -> Option<&PeerAddress> {
         let places = || self.peers.iter().filter(|peer| peer.slot == slot);
         places().nth(attempt.checked_rem(places().count())?)
@@ -78,7 +78,7 @@ impl Directory {
     }
 }
 
-/// How many connections clients have.
+/// The number of client connections, in total and per key.
 #[derive(Debug, Default)]
 pub(crate) struct Clients(Mutex<Counts>);
 
@@ -89,12 +89,13 @@ struct Counts {
 }
 
 impl Clients {
-    /// How many there are now.
+    /// The total number of client connections.
     pub(crate) fn count(&self) -> usize {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).all
     }
 
-    /// Counts a connection in, until the ticket is dropped; none where there are too many.
+    /// Counts a connection until the returned permit is dropped. Returns `None` if the total has reached `max`, or the
+    /// key has reached its own limit.
     pub(crate) fn admit(self: &Arc<Self>, key: PublicKey, max: usize) -> Option<ClientTicket> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let own = counts.by_key.get(&key).copied().unwrap_or_default();
@@ -110,7 +111,7 @@ impl Clients {
     }
 }
 
-/// A place among the clients.
+/// One counted client connection, released on drop.
 #[derive(Debug)]
 pub(crate) struct ClientTicket {
     clients: Arc<Clients>,

@@ -1,8 +1,8 @@
-//! Keeps the QUIC parameters: every timeout, window and count that quinn would otherwise choose.
+//! QUIC transport parameters and UDP socket setup.
 //!
-//! Invariants: a stream's window is less than half of its connection's, in both directions, so a full log stream
-//! never stops the control stream; an accepted connection allows no stream until its key is found to be allowed.
-//! The key of stateless resets is derived from the node's, so peers learn of its restart at their first packet.
+//! Between peers, a stream's window is less than half of the connection's in both directions, so a full log stream
+//! never blocks the control stream. An accepted connection allows no streams until its key is authorised. The stateless
+//! reset key is derived from the node's key, so peers detect a restart with their first packet.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -14,45 +14,46 @@ use quinn::{EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, Va
 use quipu_crypto::key::SecretKey;
 use socket2::{Domain, SockRef, Socket, Type};
 
-/// Most bytes in flight on one stream.
+/// Receive window of one stream, in bytes.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
-/// Most bytes in flight on a connection to a peer, each way: two streams and room.
+/// Receive window of a peer connection, in bytes: two stream windows plus headroom.
 pub(crate) const PEER_WINDOW: u32 = 9 * 1024 * 1024;
-/// Most unread bytes from one client.
+/// Receive window of a client's connection to this node, in bytes.
 pub(crate) const CLIENT_WINDOW: u32 = 1024 * 1024;
-/// Most unread bytes from one who is not yet known: nothing to speak of.
+/// Receive window of a connection whose key is not authorised yet, in bytes.
 const STRANGER_WINDOW: u32 = 16 * 1024;
-/// What may be written and not yet acknowledged. Above two streams' windows, so that streams do not stop each other.
+/// Limit on unacknowledged bytes per connection. It exceeds two stream windows, so that streams do not block each
+/// other.
 const SEND_WINDOW: u64 = 10 * 1024 * 1024;
-/// Assumed before it is measured: two machines of one site. The default is made for the open internet, 333 ms.
+/// The round-trip time assumed until it is measured. It suits one site; quinn's default of 333 ms is for the internet.
 const INITIAL_RTT: Duration = Duration::from_millis(20);
-/// First congestion window, bytes; ten packets would make the first blocks wait.
+/// Initial congestion window, in bytes. The usual ten packets would delay the first blocks.
 const INITIAL_WINDOW: u64 = 64 * 1024;
-/// Largest packet that is tried; found by probing, so a smaller path costs only the probes.
+/// Upper bound for path MTU discovery, in bytes. On a path with a smaller MTU, only the probes are lost.
 ///
-/// quinn hands the system up to [`PACKETS_AT_ONCE`] packets in one segmented datagram. One that is longer than UDP
-/// carries is refused by the system, and quinn takes the refusal for a probe that was too large and drops it silently:
-/// with jumbo packets of 8,900 bytes a burst could black-hole a connection for seconds.
+/// quinn passes up to [`PACKETS_AT_ONCE`] packets to the kernel as one segmented datagram (GSO). The kernel rejects a
+/// datagram above the UDP size limit, and quinn mistakes that for an oversized probe and drops it silently. With jumbo
+/// packets of 8,900 bytes, a burst could therefore stall a connection for seconds.
 const LARGEST_PACKET: u16 = 6_500;
 /// `MAX_TRANSMIT_SEGMENTS` of quinn 0.11.
 const PACKETS_AT_ONCE: u32 = 10;
-/// Bytes that arrive and are not read yet.
+/// Requested size of the socket's receive buffer, in bytes.
 const RECEIVE_BUFFER: usize = 4 * 1024 * 1024;
-/// Longest payload of a UDP datagram over IPv4, bytes.
+/// Maximum payload of a UDP datagram over IPv4, in bytes.
 const LONGEST_DATAGRAM: u32 = 65_507;
-/// Streams from a peer on one connection: control and log, or bulk.
+/// Maximum number of streams that a peer may open on a connection: control and log, or bulk.
 pub(crate) const PEER_STREAMS: u8 = 2;
 
 const _: () = assert!(PACKETS_AT_ONCE * (LARGEST_PACKET as u32) < LONGEST_DATAGRAM);
 const _: () = assert!(2 * STREAM_WINDOW < PEER_WINDOW);
 const _: () = assert!(2 * (STREAM_WINDOW as u64) < SEND_WINDOW);
 
-/// Times of a connection.
+/// The timeouts of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Times {
-    /// Silent for so long: gone.
+    /// The connection is closed if nothing is received for this long.
     pub(crate) idle: Duration,
-    /// Kept alive so often; left to the other side where none is given.
+    /// The keep-alive interval. `None` leaves keep-alives to the other side.
     pub(crate) keep_alive: Option<Duration>,
 }
 
@@ -76,14 +77,14 @@ fn base(times: Times) -> TransportConfig {
     config
 }
 
-/// For accepted connections: no streams and a small window until the key is known to be allowed.
+/// The parameters of accepted connections: no streams and a small window, until the key is authorised.
 pub(crate) fn accepting(times: Times) -> TransportConfig {
     let mut config = base(times);
     config.receive_window(VarInt::from_u32(STRANGER_WINDOW));
     config
 }
 
-/// For connections that this node dials to a peer.
+/// The parameters of connections that this node dials to a peer.
 pub(crate) fn dialling(times: Times) -> TransportConfig {
     let mut config = base(times);
     config
@@ -92,7 +93,7 @@ pub(crate) fn dialling(times: Times) -> TransportConfig {
     config
 }
 
-/// For connections of a client to a node: the answers come on the client's own stream.
+/// The parameters of a client's connection to a node. Responses arrive on the client's own stream.
 pub(crate) fn calling(times: Times) -> TransportConfig {
     let mut config = base(times);
     config.receive_window(VarInt::from_u32(PEER_WINDOW));
@@ -111,10 +112,10 @@ pub(crate) fn welcome_client(connection: &quinn::Connection) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(1));
 }
 
-/// Parameters of a node's socket.
+/// The endpoint parameters of a node.
 ///
-/// A node that was killed comes back with the same key for stateless resets, and takes any connection id for one of
-/// its own, so it can tell the others at once that it has forgotten their connections.
+/// A restarted node has the same stateless reset key and treats any connection id as its own, so it can immediately
+/// reset the connections that it has lost.
 pub(crate) fn endpoint(secret: &SecretKey) -> EndpointConfig {
     let seed = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &secret.to_pkcs8_der());
     let derived = ring::hmac::sign(&seed, b"quipu v1 stateless reset");
@@ -125,21 +126,21 @@ pub(crate) fn endpoint(secret: &SecretKey) -> EndpointConfig {
     config
 }
 
-/// Parameters of a client's socket.
+/// The endpoint parameters of a client.
 pub(crate) fn client_endpoint() -> EndpointConfig {
     let mut config = EndpointConfig::default();
     large_packets(&mut config);
     config
 }
 
-/// A socket with room for what arrives while this process does something else.
+/// Binds a UDP socket with a large receive buffer.
 ///
-/// The usual 208 KiB overflow when clients send all at once; what is lost then costs its senders time, and the peers
-/// their calm. Where the system allows less (`net.core.rmem_max`), that is taken.
+/// The usual 208 KiB overflow when many clients send at once, and the dropped packets delay both clients and peers. The
+/// kernel may cap the size (`net.core.rmem_max`).
 pub(crate) fn socket(address: SocketAddr) -> io::Result<UdpSocket> {
     let socket = bind(address)?;
     if let Err(error) = SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER) {
-        tracing::debug!(%error, "keeping the default room at the socket");
+        tracing::debug!(%error, "cannot enlarge the UDP receive buffer; keeping the default size");
     }
     Ok(socket)
 }
@@ -164,7 +165,7 @@ fn large_packets(config: &mut EndpointConfig) {
     }
 }
 
-/// Connection ids of eight random bytes; any of that length may have been made here before a restart.
+/// Generates connection ids of eight random bytes. It accepts any id, because it may have been issued before a restart.
 struct RandomIds;
 
 impl quinn::ConnectionIdGenerator for RandomIds {

@@ -1,4 +1,4 @@
-//! Keeps the section `[operations]` of `node.toml`.
+//! The `[operations]` section of `node.toml`, which configures the admin server.
 
 use std::net::SocketAddr;
 
@@ -15,16 +15,16 @@ pub struct Operations {
     /// TCP address to listen on, such as `127.0.0.1:7500`. The endpoints are disabled if this is omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
-    /// Certificate and key for TLS; none for plain HTTP.
+    /// Certificate and key for TLS. If omitted, the server uses plain HTTP.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
-    /// Who may change the log filter from another machine.
+    /// Tokens that allow changing the log filter from another machine.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tokens: Vec<Token>,
 }
 
 impl Operations {
-    /// As a listener takes it; none where nobody can ask.
+    /// The settings for the HTTP listener, or `None` if the admin server is disabled.
     pub(crate) fn listener(&self) -> Option<Settings> {
         Some(Settings {
             listen: self.listen?,
@@ -34,16 +34,17 @@ impl Operations {
         })
     }
 
-    /// What is wrong with it, where something is: the field, and what to give instead.
+    /// Validates the section.
     ///
     /// # Errors
-    /// The finding, in words.
+    /// A message that names the invalid field and says how to fix it.
     pub fn check(&self) -> Result<(), String> {
         let reached = self.listen.filter(|listen| !listen.ip().to_canonical().is_loopback());
         match reached {
             Some(listen) if self.tls.is_none() && !self.tokens.is_empty() => Err(format!(
-                "operations.tokens: {listen} can be reached from other machines, and without TLS others would read the \
-                 token on its way; give a certificate ([operations.tls]), or no tokens"
+                "operations.tokens: {listen} is reachable from other machines, and without TLS the tokens \
+                     would be sent in clear text; configure a certificate in [operations.tls], or remove the \
+                     tokens"
             )),
             _ => Ok(()),
         }

@@ -1,9 +1,9 @@
-//! Keeps whether a node is alive, and whether it is ready: asked by HTTP, and by whoever supervises the process.
+//! Liveness and readiness checks, for the admin server and the systemd watchdog.
 //!
-//! Alive: its loop turns; where it does not, only a new start helps. Ready: a client that is sent here gets what it
-//! wants. Invariants: while a node starts it is alive and not ready; how far it lags is not guessed but tried: it is
-//! ready when it has executed, within [`LAG`], all that the leader had committed when it was asked. However often
-//! somebody asks, the leader is asked once in `ASK_AGAIN`.
+//! A node is *alive* if its event loop is making progress; if not, it needs a restart. It is *ready* if it can serve
+//! clients. A starting node is alive but not ready. Readiness measures lag with a linearizable read: within [`LAG`],
+//! the node must execute everything that the leader had committed at the time of the check. The result is cached for
+//! `READINESS_CACHE_TTL`, so frequent probes do not load the leader.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -22,44 +22,45 @@ use crate::stages::Stages;
 use crate::status::SharedStatus;
 use crate::verified::VerifiedMemory;
 
-/// A loop that has not turned for so long is stuck: it turns every 10 ms, and waits for nobody.
+/// The event loop is considered stuck after this long without an iteration. It normally runs at least every 10 ms.
 const STUCK: Duration = Duration::from_secs(10);
-/// A node that is further behind is not ready.
+/// The node is not ready if it takes longer than this to execute up to the leader's commit height.
 pub const LAG: Duration = Duration::from_secs(2);
 /// The chain's time is reported as ahead beyond this: twice what a follower accepts from a leader.
 pub const CHAIN_AHEAD_WARNING_MS: u64 = 2 * MAX_TIME_AHEAD_MS;
-/// For so long an answer is given again.
+/// How long the result of the lag check is reused.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 
-/// What can be seen of a node that takes part.
+/// Handles to an active node's components, for health checks and metrics.
 #[derive(Clone)]
 pub struct Running {
-    /// Its store.
+    /// The node's store.
     pub store: Store,
-    /// Where it stands.
+    /// The status that the event loop publishes.
     pub status: Arc<SharedStatus>,
-    /// How long each stage takes.
+    /// The latency histograms of the pipeline stages.
     pub stages: Arc<Stages>,
-    /// What it has verified.
+    /// The signature cache, which also counts verifications.
     pub verified: Arc<VerifiedMemory>,
-    /// Who takes part.
+    /// The current membership.
     pub members: Members,
-    /// Its sessions with the others.
+    /// The peer sessions.
     pub peers: Peers,
-    /// Its clients.
+    /// The number of client connections.
     pub clients: ClientCount,
-    /// What waits for admission.
+    /// The occupancy of the ingress queue.
     pub door: DoorLoad,
-    /// To the loop.
+    /// The event loop's queue, for the lag check.
     pub events: Sender<RunEvent>,
 }
 
-/// What is wrong with a node, and in which part of it.
+/// A failed health check, or a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failing {
-    /// `start`, `loop`, `membership`, `disk`, `leader` or `lag`; in a warning, `clock` or `chain_time`.
+    /// The name of the check: `start`, `loop`, `membership`, `disk`, `leader` or `lag`; in a warning, `clock` or
+    /// `chain_time`.
     pub part: &'static str,
-    /// What is wrong there, for people.
+    /// A human-readable explanation.
     pub reason: String,
 }
 
@@ -70,45 +71,44 @@ impl Failing {
     }
 }
 
-/// What others may know of this process. Cheap to clone.
+/// The health checks of this process. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Health(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    /// None while the node starts.
+    /// Unset while the node is starting.
     running: OnceLock<Running>,
-    /// The last answer of the leader, and when it came.
+    /// The time and result of the last lag check.
     told: Mutex<Option<(Instant, Result<(), Failing>)>>,
 }
 
 impl Health {
-    /// From now on the node takes part.
+    /// Marks startup as complete. Later calls have no effect.
     pub fn takes_part(&self, running: Running) {
-        // It begins once a process.
         let _first = self.0.running.set(running);
     }
 
-    /// The node, once it takes part.
+    /// The node's handles, or `None` while it is starting.
     #[must_use]
     pub fn running(&self) -> Option<&Running> {
         self.0.running.get()
     }
 
-    /// Whether the process does anything at all.
+    /// The liveness check.
     ///
     /// # Errors
-    /// Where only a new start helps.
+    /// If the event loop is stuck, so that the node needs a restart.
     pub fn alive(&self) -> Result<(), Failing> {
         let stuck = self.running().map(|running| running.status.since_turn());
         stuck.filter(|since| *since >= STUCK).map_or(Ok(()), |since| {
-            let text = format!("the node's loop has done nothing for {} s", since.as_secs());
+            let text = format!("the event loop has made no progress for {} s", since.as_secs());
             Err(Failing::new("loop", text))
         })
     }
 
-    /// What is wrong without keeping the node from serving clients. The chain's time is the same on every node, so
-    /// failing readiness for it would only take the whole network out of a load balancer.
+    /// Problems that do not stop the node from serving clients. The chain's time is the same on every node, so failing
+    /// readiness for it would only take the whole network out of a load balancer.
     pub(crate) fn warnings(&self) -> Vec<Failing> {
         let Some(Running { status, .. }) = self.running() else {
             return Vec::new();
@@ -131,13 +131,14 @@ impl Health {
         chain.into_iter().chain(clock).collect()
     }
 
-    /// Whether clients may be sent here.
+    /// The readiness check: whether clients should be sent to this node.
     ///
     /// # Errors
-    /// The first part that fails, in the order in which they rest on each other.
+    /// The first check that fails, in the order startup, event loop, membership, disk, leader and lag.
     pub async fn ready(&self) -> Result<(), Failing> {
         let Some(running) = self.running() else {
-            let text = "the node starts: it finds its place in the network, or fetches what it needs; see its log";
+            let text = "the node is starting: it is opening its store, waiting to be added to the network, or syncing \
+                 state; see its log";
             return Err(Failing::new("start", text));
         };
         self.alive()?;
@@ -159,11 +160,11 @@ impl Health {
     }
 }
 
-/// What the node's own status says against it.
+/// Checks the node's status for a full disk or a missing leader.
 fn standing(status: &NodeStatus) -> Result<(), Failing> {
     if status.disk.full {
         let (free, floor) = (status.disk.free >> 20, status.disk.floor >> 20);
-        let text = format!("{free} MiB are free for the store, less than the floor of {floor} MiB");
+        let text = format!("the store's disk has {free} MiB free, less than the minimum of {floor} MiB");
         return Err(Failing::new("disk", text));
     }
     if status.leader.is_none() {
@@ -176,21 +177,24 @@ fn standing(status: &NodeStatus) -> Result<(), Failing> {
     Ok(())
 }
 
-/// Whether the node executes soon what the leader has committed by now.
+/// Checks that the node executes up to the leader's current commit height within [`LAG`].
 async fn keeps_up(events: &Sender<RunEvent>) -> Result<(), Failing> {
     let (answer, answered) = oneshot::channel();
     if events.try_send(RunEvent::Read(answer)).is_err() {
-        return Err(Failing::new("loop", "the node's loop takes nothing more at the moment"));
+        return Err(Failing::new(
+            "loop",
+            "the event loop is not accepting events at the moment",
+        ));
     }
     match tokio::time::timeout(LAG, answered).await {
         Ok(Ok(true)) => Ok(()),
-        Ok(Ok(false)) => Err(Failing::new(
-            "leader",
-            "the leader did not confirm how far the chain is",
-        )),
-        Ok(Err(_)) => Err(Failing::new("loop", "the node stops")),
+        Ok(Ok(false)) => Err(Failing::new("leader", "the leader did not confirm its commit height")),
+        Ok(Err(_)) => Err(Failing::new("loop", "the node is shutting down")),
         Err(_) => {
-            let text = format!("what was committed {} s ago is not executed here yet", LAG.as_secs());
+            let text = format!(
+                "blocks committed {} s ago have not been executed on this node yet",
+                LAG.as_secs()
+            );
             Err(Failing::new("lag", text))
         }
     }

@@ -1,7 +1,7 @@
-//! Keeps how the metrics of a node are written: as OpenMetrics text, read at the moment when somebody asks.
+//! Encoding of the node's metrics as OpenMetrics text, sampled at each scrape.
 //!
-//! Invariants: each metric is one entry of [`CATALOGUE`], which has its description and the way to read it, so nothing
-//! is exported that is not described there; reading takes what the node counts anyway, and makes it wait for nothing.
+//! Each metric is an entry of [`CATALOGUE`] with its help text and its read function, so no metric is undocumented. A
+//! scrape reads counters that the node maintains anyway, and does not stall it.
 
 mod catalogue;
 mod reading;
@@ -19,25 +19,25 @@ use self::reading::Reading;
 use super::health::{Failing, Health};
 use crate::stages::{TimesRead, highest};
 
-/// The type of the text.
+/// The HTTP content type of the metrics response.
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-/// Upper bounds of the histograms: each twice the one before it, from 128 us on.
+/// The number of finite histogram buckets. Their upper bounds start at 128 microseconds and double.
 const BOUNDS: u32 = 18;
 const FIRST_BOUND_MICROS: u64 = 128;
 
-/// How a metric's value behaves.
+/// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Grows only, until the process ends.
+    /// A value that only increases, until the process exits.
     Counter,
-    /// Goes up and down.
+    /// A value that can increase and decrease.
     Gauge,
-    /// Counts times by how long they are.
+    /// A distribution of durations.
     Histogram,
 }
 
 impl Kind {
-    /// As documentation has it.
+    /// The type's name in lower case, as used in the documentation.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -48,21 +48,21 @@ impl Kind {
     }
 }
 
-/// A metric: what it means, and how it is read.
+/// The definition of a metric, with the function that reads its values.
 #[derive(Debug)]
 pub struct Metric {
-    /// As it is asked for; counters end with `_total`.
+    /// The exported name. The names of counters end in `_total`.
     pub name: &'static str,
-    /// How it behaves.
+    /// The metric's type.
     pub kind: Kind,
-    /// What tells its values apart.
+    /// The names of the metric's labels.
     pub labels: &'static [&'static str],
-    /// What it says.
+    /// The help text.
     pub help: &'static str,
     read: fn(&Reading) -> Vec<Sample>,
 }
 
-/// One value of a metric, and what tells it from the others, in the order of the metric's labels.
+/// One value of a metric, with its label values in the order of the metric's label names.
 #[derive(Debug)]
 struct Sample {
     labels: Vec<String>,
@@ -76,7 +76,7 @@ enum Value {
     Times(TimesRead),
 }
 
-/// All metrics of the node as they are now, as text.
+/// Samples all metrics and encodes them as OpenMetrics text.
 pub(super) fn write(health: &Health, ready: &Result<(), Failing>) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Reading::now(health, ready)));
@@ -92,7 +92,7 @@ impl Collector for Reading {
             if samples.is_empty() {
                 continue;
             }
-            // The encoder adds it again.
+            // The encoder appends the suffix to counters itself.
             let name = metric.name.strip_suffix("_total").unwrap_or(metric.name);
             let kind = match metric.kind {
                 Kind::Counter => MetricType::Counter,
@@ -126,7 +126,7 @@ fn write_value(encoder: &mut MetricEncoder<'_>, kind: Kind, value: &Value) -> Re
     }
 }
 
-/// How many are up to each bound, in seconds, and not up to the one before it. The last bound is infinite.
+/// The upper bound in seconds and the non-cumulative count of each bucket. The last bound is infinite.
 fn buckets(times: &TimesRead) -> Vec<(f64, u64)> {
     let mut counts = times.buckets.as_slice().iter().enumerate().peekable();
     let mut buckets = Vec::new();

@@ -1,7 +1,7 @@
-//! Keeps the words with whoever supervises the process, in the manner of systemd: that the node is ready, that it
-//! stops, and, again and again, that it is alive. Where nobody supervises it, nothing is said.
+//! Notifications to systemd (`sd_notify`): ready, stopping and watchdog keep-alives. Without a service manager, nothing
+//! is sent.
 //!
-//! Invariant: a node whose loop is stuck is not reported alive, so that the supervisor ends it and begins it again.
+//! Keep-alives stop if the event loop is stuck, so that systemd restarts the node.
 
 use std::time::Duration;
 
@@ -10,23 +10,23 @@ use tokio::task::JoinHandle;
 
 use super::health::Health;
 
-/// Tells of the node's life until it is dropped.
+/// Sends watchdog keep-alives to the service manager until it is dropped.
 pub struct Supervised(Option<JoinHandle<()>>);
 
 impl Supervised {
-    /// Begins to tell that the process is alive, as often as the supervisor wants to hear it.
+    /// Starts sending keep-alives at a third of the watchdog timeout, if the watchdog is enabled.
     #[must_use]
     pub fn begin(health: Health) -> Self {
         let patience = sd_notify::watchdog_enabled();
         Self(patience.map(|patience| tokio::spawn(feed(health, patience.checked_div(3).unwrap_or(patience)))))
     }
 
-    /// The node takes part from now on.
+    /// Reports that the node called `name` has finished starting.
     pub fn ready(&self, name: &str) {
-        tell(&[NotifyState::Ready, NotifyState::Status(&format!("{name} takes part"))]);
+        tell(&[NotifyState::Ready, NotifyState::Status(&format!("{name} is running"))]);
     }
 
-    /// The node ends: it hands over, and writes what is in memory.
+    /// Reports that the node has begun to shut down.
     pub fn stops(&self) {
         tell(&[NotifyState::Stopping]);
     }
@@ -48,7 +48,7 @@ async fn feed(health: Health, every: Duration) {
             Ok(()) => tell(&[NotifyState::Watchdog]),
             Err(failing) => tracing::error!(
                 reason = failing.reason,
-                "the supervisor is not told that this node lives"
+                "liveness check failed; withholding the systemd watchdog keep-alive"
             ),
         }
     }
@@ -56,6 +56,6 @@ async fn feed(health: Health, every: Duration) {
 
 fn tell(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
-        tracing::warn!(%error, "the supervisor cannot be told of this node");
+        tracing::warn!(%error, "cannot notify systemd");
     }
 }

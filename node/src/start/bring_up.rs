@@ -1,10 +1,11 @@
-//! Keeps how a node that is new or far behind is brought up before it takes part: by a snapshot of the state, and the
-//! blocks that it cannot begin without.
+//! State sync at startup: a node that is new or far behind downloads a state snapshot, and the headers and blocks that
+//! go with it, before it starts its Raft engine.
 //!
-//! Invariants: the node's own store stays as it is until the new one is whole, and then changes in one step; whatever
-//! ends the process, the next start goes on from what is there. No other node alone can hold it up for long, or fill
-//! its disk. Where it does not succeed, the node begins as it is and gets every block. Leaves judging what comes to
-//! `quipu_ledger::snapshot`, and whom to ask to `suppliers`.
+//! The node's own store is unchanged until the new one is complete, and is then replaced atomically. After a crash, the
+//! next start resumes the download. No single peer can stall the sync for long or fill the disk. If state sync fails,
+//! the node starts with its own store and catches up by replication.
+//!
+//! The ledger crate verifies the downloaded data, and [`Suppliers`] chooses the peer to download from.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -36,30 +37,32 @@ use crate::suppliers::{Outside, Suppliers};
 #[allow(clippy::arithmetic_side_effects, reason = "an overflow is a failed test")]
 mod tests;
 
-/// Folder of what has arrived, in the node's directory.
+/// The subdirectory of the node directory that holds the download.
 pub(super) const ARRIVAL_DIR: &str = "arrival";
-/// Where nobody says for so long how far the chain is, the node begins as it is.
+/// If no peer reports its height within this time, the node starts without state sync.
 const SILENCE: Duration = Duration::from_secs(10);
-/// Where nothing comes for so long, the node begins without.
+/// If no data arrives for this long, the node abandons state sync.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// And for so long where somebody says that it is taking an image.
+/// Replaces `PROGRESS_TIMEOUT` once a peer has said that it is still creating its snapshot.
 const LONG_PATIENCE: Duration = Duration::from_secs(900);
-/// Where an image was promised and nothing more comes of it for so long, another one is wanted.
+/// If a manifest was received but no data follows for this long, another peer's snapshot is tried.
 const STALE: Duration = Duration::from_secs(20);
-/// How long it waits before it asks again for what is not there yet.
+/// Pause before a request or check is repeated.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long it waits for its address at the most.
+/// Maximum wait for the UDP port to be released.
 const RELEASE: Duration = Duration::from_secs(5);
-/// How often the log says how far it is.
+/// Interval between progress messages in the log.
 const TELL: Duration = Duration::from_secs(10);
 
-/// Gives the store that the node begins with: `store`, or another one that is further.
+/// Runs state sync if it is needed. Returns the store to start with: `store`, or the one built from a snapshot.
 ///
 /// # Errors
-/// Where the certified chain contradicts what the node knows to be committed, or its files fail.
+/// If the certified chain conflicts with a block that this node has committed, or the node's own store, socket or sync
+/// thread fails.
 pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Result<Store, StartError> {
     let dir = prepared.dir.join(ARRIVAL_DIR);
-    // Whoever knows its place from its own chain was here before, and asks nobody where the others are.
+    // A node that found its identity in its own chain has run before. It skips state sync, unless the lag monitor or an
+    // earlier attempt has left the sync directory.
     if !is_possible(prepared) || (place.told.is_none() && !dir.exists()) {
         return Ok(store);
     }
@@ -101,9 +104,9 @@ pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Res
         path: prepared.dir.clone(),
         source,
     })?;
-    let store = ended.await.map_err(|_| {
-        StartError::Halted("the thread that brings the node up has ended without a word; see the log".to_owned())
-    });
+    let store = ended
+        .await
+        .map_err(|_| StartError::Halted("the state-sync thread exited unexpectedly; see the log".to_owned()));
     answers.close(CloseCode::Stopping).await;
     released(prepared.config.listen).await;
     let data = prepared.dir.join(DATA_DIR);
@@ -114,16 +117,17 @@ pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Res
             let message = error.to_string();
             return Err(StartError::Store { data, message });
         }
-        // What failed lies beside the node's own store, which is whole. It may have filled the disk.
+        // The node's own store is intact. Delete the failed download, which may have filled the disk.
         Err(error) => {
-            tracing::error!(%error, "the snapshot failed: the node begins without, and gets blocks");
+            tracing::error!(%error, "state sync failed; catching up by replication instead");
             empty(&dir);
         }
     }
     super::open_store(prepared, &data)
 }
 
-/// What has listened lets go of its address a moment after it is closed; the node is about to listen there itself.
+/// Waits until `address` can be bound. The status-only listener releases it shortly after it is closed, and the node's
+/// real listener needs it next.
 async fn released(address: SocketAddr) {
     let begun = Instant::now();
     while transport::bind(address).is_err() && begun.elapsed() < RELEASE {
@@ -131,15 +135,15 @@ async fn released(address: SocketAddr) {
     }
 }
 
-/// Removes what has arrived. The folder itself stays: it says that a snapshot was tried.
+/// Deletes the downloaded data. The empty directory stays, as a record that state sync was tried.
 fn empty(dir: &Path) {
     if let Err(error) = std::fs::remove_dir_all(dir).and_then(|()| std::fs::create_dir(dir)) {
-        tracing::warn!(dir = %dir.display(), %error, "what is left of it cannot be removed");
+        tracing::warn!(dir = %dir.display(), %error, "cannot remove the state-sync download");
     }
 }
 
-/// Whether the configuration allows snapshots, and the new store could take the place of the old one: a folder on which
-/// a file system of its own is mounted, or a link, does not change its name.
+/// Whether the configuration allows state sync, and the data directory can be replaced by a rename. A mount point or a
+/// symlink cannot.
 pub(super) fn is_possible(prepared: &Prepared) -> bool {
     let device = |path: &Path| {
         let found = std::fs::symlink_metadata(path).ok();
@@ -149,7 +153,7 @@ pub(super) fn is_possible(prepared: &Prepared) -> bool {
     prepared.config.history.snapshot_blocks > 0 && data.is_some() && data == device(&prepared.dir.join("."))
 }
 
-/// Tells the thread that nobody waits for it any more.
+/// Cancels the state-sync thread when dropped.
 struct StopOnDrop(Arc<AtomicBool>);
 
 impl Drop for StopOnDrop {
@@ -158,29 +162,30 @@ impl Drop for StopOnDrop {
     }
 }
 
-/// What the thread works with.
+/// The settings and shared state of the state-sync thread.
 struct Job {
     dir: PathBuf,
     data: PathBuf,
     settings: StoreOptions,
     threads: usize,
-    /// So many blocks behind, a snapshot is worth it.
+    /// The lag, in blocks, from which a snapshot is preferred to replication.
     behind: u64,
-    /// Whether the network makes certificates.
+    /// Whether the network has certificates enabled. A snapshot cannot be verified without them.
     certified: bool,
     status: Arc<SharedStatus>,
     stop: Arc<AtomicBool>,
-    /// Bytes that stay free on the disk.
+    /// Minimum free disk space that must remain, in bytes.
     floor: u64,
 }
 
-/// How long it has taken, and may take.
+/// The timers of a download.
 struct Pace {
-    /// When the log was told how far it is, when something came last, and when something was promised last.
+    /// When progress was last logged. The next two fields are when data last arrived, and when a peer last sent a
+    /// manifest or said that it is not ready.
     told: Instant,
     moved: Instant,
     promised: Instant,
-    /// How long nothing may come.
+    /// How long the download may go without data.
     patience: Duration,
 }
 
@@ -195,24 +200,25 @@ impl Pace {
     }
 }
 
-/// What came of a question.
+/// The outcome of one sync request.
 enum Came {
-    /// A piece of what is wanted.
+    /// A chunk, or a batch of headers or blocks, was received.
     Piece,
-    /// A manifest, which is no more than a promise.
+    /// A manifest was received. This is not progress, because the peer may never deliver the chunks.
     Promise,
-    /// The word that it takes a while.
+    /// The peer is not ready yet.
     Later,
     Nothing,
 }
 
 impl Job {
-    /// Gives the store as it was, or none where another one has taken its place.
+    /// Runs state sync if the node is far enough behind. Returns `own` unchanged, or `None` if a new store has replaced
+    /// it on disk.
     fn run<O: Outside>(self, own: Store, mut suppliers: Suppliers<O>) -> Result<Option<Store>, ArrivalError> {
         let executed = own.view()?.height();
         let Some(newest) = self.newest(&suppliers) else {
             if !self.stop.load(Ordering::Relaxed) {
-                tracing::warn!("no node says how far the chain is: this one begins as it is");
+                tracing::warn!("no peer reported its height; starting without state sync");
                 let _none_there = std::fs::remove_dir_all(&self.dir);
             }
             return Ok(Some(own));
@@ -223,11 +229,14 @@ impl Job {
             return Ok(Some(own));
         }
         if !self.certified {
-            tracing::warn!("the network makes no certificates, so there are no snapshots: the node gets every block");
+            tracing::warn!(
+                "state sync needs certificates, which this network has disabled; catching up by replication"
+            );
             return Ok(Some(own));
         }
-        tracing::info!(%executed, %newest, "the node is far behind: it takes a snapshot of the state");
-        // Not before: the thread of the connections would inherit it, and miss its deadlines on a busy machine.
+        tracing::info!(%executed, %newest, "node is far behind; downloading a state snapshot");
+        // Lower the priority only now. The connections' thread would otherwise inherit it, and miss its deadlines on a
+        // busy machine.
         scrub::be_least_urgent();
         let arrival = Arrival::open(&self.dir, &own, &self.settings)?;
         let Some(arrival) = self.fetch(arrival, &own, &mut suppliers)? else {
@@ -235,17 +244,18 @@ impl Job {
         };
         let tip = arrival.tip();
         arrival.install(own, &self.data, &[INCARNATION_FILE])?;
-        tracing::info!(%tip, "the snapshot is whole, and the state is the one that the network has certified");
+        tracing::info!(%tip, "state sync complete; the snapshot matches the certified state");
         suppliers.close();
         Ok(None)
     }
 
-    /// How far the others say that the chain is. Silence does not mean that nobody is ahead, so they are asked again.
+    /// The highest executed height that a peer reports. Retries for up to `STATUS_TIMEOUT`, because silence does not
+    /// mean that no peer is ahead.
     fn newest<O: Outside>(&self, suppliers: &Suppliers<O>) -> Option<Height> {
         let outside = suppliers.outside();
         let begun = outside.now();
         loop {
-            // Whoever is new as well knows no more than this node.
+            // Ignore peers at height 0: they are new too.
             let newest = suppliers.newest().filter(|newest| *newest > Height::ZERO);
             let waited = outside.now().saturating_duration_since(begun);
             if newest.is_some() || waited >= SILENCE || self.stop.load(Ordering::Relaxed) {
@@ -255,7 +265,8 @@ impl Job {
         }
     }
 
-    /// Fetches everything and puts it together; none where nobody supplies it, or nobody waits for it any more.
+    /// Downloads the snapshot and builds a store from it. Returns `None` if no peer supplies it or the sync is
+    /// cancelled.
     fn fetch<O: Outside>(
         &self,
         mut arrival: Arrival,
@@ -273,11 +284,11 @@ impl Job {
                 .turn()
                 .filter(|_| now.saturating_duration_since(pace.moved) < pace.patience)
             else {
-                tracing::error!("no node supplies the rest of the snapshot: this one begins without, and gets blocks");
+                tracing::error!("no peer supplied the rest of the snapshot; catching up by replication instead");
                 return Ok(None);
             };
             if giver.replace(next) != Some(next) {
-                // Who takes over does not answer for what another one has sent, and nobody has judged yet.
+                // Discard unverified data from the previous peer, so that the new one is not blamed for it.
                 arrival.forget_pending();
             }
             let wanted = arrival.wanted()?;
@@ -315,16 +326,17 @@ impl Job {
         }
     }
 
-    /// Whoever has the chain can see that the image is false, and whose word it is.
+    /// Saves the signed manifest of an invalid snapshot as evidence, which anyone with the chain can verify.
     fn keep_evidence<O: Outside>(&self, signed: &SignedManifest, suppliers: &Suppliers<O>) {
         let kept = self.data.parent().zip(suppliers.slot(&signed.signer));
         let kept = kept.map_or(Ok(()), |(dir, slot)| evidence::keep_image(dir, slot, signed));
         if let Err(error) = kept {
-            tracing::error!(%error, "evidence could not be kept");
+            tracing::error!(%error, "cannot save evidence of the invalid snapshot");
         }
     }
 
-    /// Whoever signed a manifest may have promised anything: where its image cannot be had, that of another is wanted.
+    /// Drops the current manifest and bans its signer if the snapshot does not fit on the disk or has stalled. A
+    /// manifest is unverified at this point, so it may describe anything. Returns whether it was dropped.
     fn gives_up_image<O: Outside>(
         &self,
         arrival: &mut Arrival,
@@ -338,11 +350,11 @@ impl Job {
         let now = suppliers.outside().now();
         let waited = now.saturating_duration_since(pace.moved.max(pace.promised));
         if matches!(wanted, Wanted::Chunk(_)) && !self.has_room(arrival, suppliers.outside())? {
-            suppliers.leave_out(signer, "there is no room for it on the disk");
+            suppliers.leave_out(signer, "not enough free disk space for the snapshot");
             arrival.forget_manifest()?;
             arrival.forget_other_chunks()?;
         } else if *wanted != Wanted::Nothing && waited >= STALE {
-            suppliers.leave_out(signer, "nothing more comes of it");
+            suppliers.leave_out(signer, "the download has stalled");
             arrival.forget_manifest()?;
         } else {
             return Ok(false);
@@ -351,8 +363,8 @@ impl Job {
         Ok(true)
     }
 
-    /// Whether there is room for the chunks that are yet to come, and for the state that is made of all of them. Where
-    /// there is not, those of earlier images make room.
+    /// Whether the disk has space for the missing chunks and for the state built from all chunks. If not, deletes the
+    /// chunks of earlier snapshots and checks again.
     fn has_room(&self, arrival: &Arrival, outside: &impl Outside) -> Result<bool, ArrivalError> {
         let (chunks, missing) = arrival.chunks();
         let bytes = chunks.saturating_add(missing).saturating_mul(CHUNK_BYTES);
@@ -364,7 +376,7 @@ impl Job {
         Ok(outside.free_space(arrival)? >= room)
     }
 
-    /// Shows how far it is, to whoever asks and now and then in the log.
+    /// Publishes the progress in the node's status, and logs it periodically.
     fn tell(&self, arrival: &Arrival, wanted: &Wanted, told: &mut Instant, now: Instant) {
         let (chunks, missing) = arrival.chunks();
         let image = arrival.manifest().map_or(Height::ZERO, |signed| signed.manifest.height);
@@ -380,12 +392,12 @@ impl Job {
             .set(|node| node.arriving = Some(Arriving { step, done, total }));
         if now.saturating_duration_since(*told) >= TELL {
             *told = now;
-            tracing::info!(step = step.name(), done, total, "the node is being brought up");
+            tracing::info!(step = step.name(), done, total, "state sync in progress");
         }
     }
 }
 
-/// Asks `giver`, whose turn it is, for the next piece.
+/// Sends the next request to the current peer, whose key is `giver`, and adds the response to the download.
 fn ask<O: Outside>(
     arrival: &mut Arrival,
     wanted: Wanted,
@@ -409,8 +421,8 @@ fn ask<O: Outside>(
         (Some(Supply::Blocks(past)), Wanted::Blocks(..)) if !past.is_empty() => arrival.add_blocks(past)?,
         (Some(Supply::Later), Wanted::Manifest | Wanted::Chunk(_)) => return Ok(Came::Later),
         (Some(Supply::Chunk(None)), Wanted::Chunk(_)) => {
-            // It has another image by now, which is wanted then: the chunks that both have in common are here. One that
-            // has not got what it has promised itself may do so again and again.
+            // The peer has a newer snapshot, so fetch a new manifest; chunks that both share are kept. If the peer
+            // lacks a chunk of its own manifest, switch peers, because it could repeat that forever.
             if arrival.manifest().map(|signed| signed.signer) == Some(giver) {
                 suppliers.pass();
             }

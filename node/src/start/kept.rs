@@ -1,9 +1,9 @@
-//! Keeps the comparison of the store with the watermark beside it: what the node promised and its disk does not hold.
+//! The startup check for lost writes, which compares the store with the watermark file.
 //!
-//! Invariants: it is made before anything is sent. A missing watermark is not an error: a node of an older version had
-//! none, and the other nodes remember as well; it is said in the log. Where there is no other voter, nobody could bring
-//! back what is lost, so such a node does not start, and nothing is written into its store before that is known.
-//! Leaves recovering to the engine.
+//! The check runs before the Raft engine sends any message. A missing watermark file only causes a warning, because
+//! older versions had none and peers also remember what this node acknowledged. If writes were lost, the engine
+//! recovers them from other voters. A sole voter cannot do that, so it refuses to start, and its store is inspected
+//! read-only first.
 
 use std::fs;
 use std::path::Path;
@@ -17,18 +17,18 @@ use super::restore::Restart;
 use super::{Prepared, StartError};
 use crate::watermark::{WATERMARK_FILE, WatermarkFile};
 
-/// Where RocksDB writes its text log while the store is looked at.
+/// The subdirectory for RocksDB's text log during the read-only inspection.
 const LOOK_DIR: &str = "look";
 
-/// Looks at the store of an only voter without writing into it.
+/// Inspects a sole voter's store for lost blocks, without writing to it.
 ///
-/// A database that opens for writing ends its log at the last record that it can read, and deletes the rest. Where
-/// others have the blocks, that costs nothing; here a sound block behind a damaged record would be gone for ever.
+/// When RocksDB opens for writing, it cuts its write-ahead log at the first unreadable record. That is harmless if
+/// other nodes have the blocks, but a sole voter would permanently lose any valid blocks after the corrupt record.
 ///
 /// # Errors
-/// [`StartError::LostBlocks`] where it has not got what the watermark names.
+/// [`StartError::LostBlocks`] if the store lacks the block in the watermark, or the end of its log is corrupt.
 pub(super) fn look_before_opening(prepared: &Prepared, data: &Path) -> Result<(), StartError> {
-    // A network that has shrunk to one is not known as such before its store is open; then `compare` finds the same.
+    // A network that has shrunk to one voter is recognised only once the store is open. `compare` covers that case.
     if !is_alone(prepared, prepared.genesis.membership()) || !prepared.dir.join(WATERMARK_FILE).exists() {
         return Ok(());
     }
@@ -46,7 +46,7 @@ pub(super) fn look_before_opening(prepared: &Prepared, data: &Path) -> Result<()
     };
     let store = Store::open_read_only(data, &look).map_err(|error| wrong(error.to_string()))?;
     let last = last_sound(&store).map_err(|error| wrong(error.to_string()))?;
-    // The note may be older than the end of the log: that must be sound as well.
+    // The watermark may be older than the tip, so the log must also be intact up to its end.
     let whole = last == store.tip().height && !store.cut_at_opening();
     let there = whole && accepted.height <= last && holds(&store, accepted);
     drop(store);
@@ -58,7 +58,7 @@ pub(super) fn look_before_opening(prepared: &Prepared, data: &Path) -> Result<()
     Err(lost_blocks(prepared, data, last, missing))
 }
 
-/// The last block that can be read, with all between it and what is executed.
+/// The height up to which all blocks above the executed height can be read.
 fn last_sound(store: &Store) -> Result<Height, StoreError> {
     let mut last = store.view()?.height();
     while last < store.tip().height {
@@ -71,7 +71,7 @@ fn last_sound(store: &Store) -> Result<Height, StoreError> {
     Ok(last)
 }
 
-/// Whether no other node could bring back what this one has lost.
+/// Whether `membership` has no voter other than this node.
 fn is_alone(prepared: &Prepared, membership: &Membership) -> bool {
     let mut voters = membership.voters();
     voters.all(|voter| voter.incarnation == prepared.incarnation)
@@ -86,32 +86,34 @@ fn lost_blocks(prepared: &Prepared, data: &Path, tip: Height, missing: u64) -> S
     }
 }
 
-/// What was kept beside the store.
+/// The watermark file and what it contained at startup.
 pub(super) struct Kept {
-    /// The open file.
+    /// The open watermark file, which the log writer takes over.
     pub(super) file: WatermarkFile,
-    /// What it said.
+    /// The recorded watermark, or `None` if the file had none.
     pub(super) watermark: Option<Promise>,
-    /// The last block that was durable once, where the store has not got it any more.
+    /// The last block that was once durable, if the store no longer has it.
     pub(super) lost: Option<BlockId>,
 }
 
 impl Kept {
-    /// Reads the watermark, for a store on which `starts` were claimed.
+    /// Opens and reads the watermark file. `starts` is the store's start counter.
     pub(super) fn read(prepared: &Prepared, starts: u64) -> Result<Self, StartError> {
         let (file, watermark) = WatermarkFile::open(&prepared.dir, prepared.incarnation)?;
         if watermark.is_none() && starts > 0 {
             tracing::warn!(
                 starts,
-                "there was no {WATERMARK_FILE} file beside a store that was in use: a new one is made. Whether the \
-                 store has lost something, only the other nodes know. (Nodes before version 0.2 kept none.)"
+                "there was no {WATERMARK_FILE} file although the store has been used; creating one. Only \
+                     other nodes can tell whether the store has lost writes. (Versions before 0.2 had no such \
+                     file.)"
             );
         }
         let lost = None;
         Ok(Self { file, watermark, lost })
     }
 
-    /// Compares it with what the store holds, as far as that could be read.
+    /// Compares the watermark with the readable part of the store, and sets `lost`. Lost writes are an error for a sole
+    /// voter, and are only logged otherwise.
     pub(super) fn compare(
         &mut self,
         prepared: &Prepared,
@@ -139,19 +141,19 @@ impl Kept {
             .max(restart.cut.unwrap_or_default())
             .max(lacking)
             .since(tip.height);
-        // Without a watermark the operator has said that it goes on with what there is.
+        // By removing the watermark file, the operator has chosen to continue without the lost blocks.
         if is_alone(prepared, restart.tip.membership()) && self.watermark.is_some() {
             return Err(lost_blocks(prepared, store.dir(), tip.height, missing));
         }
         tracing::error!(%tip, promised = %noted.accepted, promised_term = %noted.vote, term = %vote.term, missing,
             starts, promised_starts = noted.start,
-            "the store has lost what this node had promised: it recovers, and takes no part in deciding until it has \
-             caught up");
+            "the store has lost acknowledged writes; the node will recover them from peers, and will not \
+                 vote until it has caught up");
         Ok(())
     }
 }
 
-/// Whether the store has that block, as far as its headers can be read.
+/// Whether the store has the block `id`. An unreadable header counts as present.
 pub(super) fn holds(store: &Store, id: BlockId) -> bool {
     id.height == Height::ZERO || !matches!(store.block_id(id.height), Ok(found) if found != Some(id))
 }

@@ -1,4 +1,4 @@
-//! Keeps what a node answers while it is brought up and does not take part yet: where it stands, and nothing else.
+//! The status-only service that a node runs during state sync.
 
 use std::future::{Future, ready};
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use crate::network::{CallHandler, Network, NetworkError, NetworkSettings};
 use crate::reply::Reply;
 use crate::status::SharedStatus;
 
-/// Tells whoever asks how far the node is.
+/// Responds to status requests, and to all others with "no leader".
 struct Newcomer(Arc<SharedStatus>);
 
 impl CallHandler for Newcomer {
@@ -36,7 +36,7 @@ impl CallHandler for Newcomer {
     }
 }
 
-/// Where a node stands that is yet to take part.
+/// The initial status of a node in state sync, with the role `joining`.
 pub(super) fn status(prepared: &Prepared, place: &Place, store: &Store) -> SharedStatus {
     let executed = store.view().ok().and_then(|view| view.executed()).unwrap_or_default();
     let node = NodeStatus {
@@ -60,7 +60,8 @@ pub(super) fn status(prepared: &Prepared, place: &Place, store: &Store) -> Share
     SharedStatus::new(node, TimeMs::ZERO)
 }
 
-/// Answers from now on, until the network is closed. Peers are let in and hear nothing, as from any node that is slow.
+/// Starts the status-only listener. Peers may connect, but their messages are discarded, so the node looks slow to
+/// them.
 pub(super) fn answer(
     prepared: &Prepared,
     place: &Place,

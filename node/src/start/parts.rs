@@ -1,7 +1,6 @@
-//! Keeps the running parts of a node: network, admission, inspection, loop, log writer, executor; how they are begun
-//! and how they end together.
+//! The components of a running node: spawning and connecting its threads, and shutting them down together.
 //!
-//! Invariant: every queue between them is bounded, by its capacity or by what the engine lets be under way.
+//! Every queue between the threads is bounded, either by its capacity or by the engine's limits on work in flight.
 
 use std::sync::Arc;
 use std::thread;
@@ -49,10 +48,10 @@ use crate::watermark::WatermarkFile;
 use crate::youngest::Youngest;
 use crate::{executor, inspect_peers, prune, scrub, space};
 
-/// Where RocksDB writes its text log while the scrubber looks at the tables.
+/// The subdirectory for RocksDB's text log while the scrubber reads the tables.
 const SCRUB_DIR: &str = "scrub";
 
-/// The running parts of a node.
+/// The listeners and the event loop of a running node.
 pub(super) struct Parts {
     network: Network,
     http: Option<Http>,
@@ -62,7 +61,7 @@ pub(super) struct Parts {
 }
 
 impl Parts {
-    /// Begins everything; from now on the node takes part.
+    /// Spawns all threads and listeners. The node is active from then on.
     pub(super) fn begin(
         prepared: &Prepared,
         place: &Place,
@@ -107,7 +106,7 @@ impl Parts {
         let http = serve_http(prepared, keys.in_use(), service)?;
         tracing::info!(node = node.name, slot = %node.slot, listen = %network.local_addr(),
             http = http.as_ref().map(|http| http.address().to_string()),
-            network = %prepared.genesis.network_id(), tip = %restart.tip.id(), "the node starts");
+            network = %prepared.genesis.network_id(), tip = %restart.tip.id(), "node started");
 
         let chain = Youngest::new(REMEMBERED_BLOCKS);
         let to_inspector = chain.clone();
@@ -133,12 +132,12 @@ impl Parts {
         })
     }
 
-    /// For whoever watches the node.
+    /// The handles that health checks and metrics read.
     pub(super) fn running(&self) -> Running {
         self.running.clone()
     }
 
-    /// Serves until told to stop, or until the loop ends by itself.
+    /// Serves until `stop` resolves or the event loop exits, then closes the listeners.
     pub(super) async fn serve(self, stop: impl Future<Output = ()>) -> Result<Ended, StartError> {
         let Self {
             network,
@@ -150,10 +149,10 @@ impl Parts {
         let ended = tokio::select! {
             ended = &mut runner => ended,
             () = stop => {
-                tracing::info!("the node stops: it hands over and ends");
+                tracing::info!("shutting down; transferring leadership first if this node is the leader");
                 let told = events.send(RunEvent::Stop(Ended::Stopped));
                 if told.is_err() {
-                    tracing::warn!("the loop has ended already");
+                    tracing::warn!("event loop has already exited");
                 }
                 (&mut runner).await
             }
@@ -165,20 +164,20 @@ impl Parts {
         match ended {
             Ok(result) => result.map_err(StartError::Halted),
             Err(_) => Err(StartError::Halted(
-                "the loop ended without a word; see the log".to_owned(),
+                "event loop exited unexpectedly; see the log".to_owned(),
             )),
         }
     }
 }
 
-/// Starts the event loop on a thread of its own. The receiver learns how it ended.
+/// Starts the event loop on a thread of its own. The returned channel receives its exit reason.
 fn spawn_loop(runner: Runner, inbox: Inbox) -> oneshot::Receiver<Result<Ended, String>> {
     let (ended, result) = oneshot::channel();
     spawn("replica", move || drop(ended.send(runner.run(&inbox))));
     result
 }
 
-/// As whom a node listens, and for whom.
+/// The identity with which the QUIC listener runs, and the keys that may connect to it.
 struct Listens<'a> {
     slot: Slot,
     key: &'a SecretKey,
@@ -201,7 +200,7 @@ impl Listens<'_> {
     }
 }
 
-/// By which keys this node is known.
+/// This node's slot and public keys, for the membership publisher.
 fn own(prepared: &Prepared, Place { node, keys, .. }: &Place) -> Own {
     Own {
         slot: node.slot,
@@ -211,7 +210,7 @@ fn own(prepared: &Prepared, Place { node, keys, .. }: &Place) -> Own {
     }
 }
 
-/// Begins the HTTP API, where the configuration has one.
+/// Starts the HTTP API if it is configured.
 fn serve_http(prepared: &Prepared, key: &SecretKey, service: Arc<ClientService>) -> Result<Option<Http>, HttpError> {
     let Some(settings) = &prepared.config.http else {
         return Ok(None);
@@ -225,7 +224,7 @@ fn serve_http(prepared: &Prepared, key: &SecretKey, service: Arc<ClientService>)
     Http::start_with(settings, &prepared.dir, about, service, credentials, proxy).map(Some)
 }
 
-/// What several parts work with.
+/// The handles that several components share.
 struct Shared {
     store: Store,
     members: Members,
@@ -265,7 +264,7 @@ impl Shared {
         (door, load)
     }
 
-    /// Serves clients, over QUIC and HTTP alike.
+    /// Creates the client service, which handles both QUIC and HTTP requests.
     fn service(
         &self,
         prepared: &Prepared,
@@ -291,7 +290,7 @@ impl Shared {
         })
     }
 
-    /// Begins what looks after the disk.
+    /// Spawns the free-space monitor and, if enabled, the scrubber.
     fn begin_watches(&self, prepared: &Prepared, events: &Sender<RunEvent>) {
         let (store, status, told) = (self.store.clone(), Arc::clone(&self.status), events.clone());
         let floor = prepared.config.min_free();
@@ -305,8 +304,7 @@ impl Shared {
         spawn_part("scrubber", events, move || scrub::run(&store, pace, &damages, &scratch));
     }
 
-    /// Begins what looks after the past: whether this node can still catch up with it, what it did not see, and what it
-    /// need not keep.
+    /// Spawns the lag monitor, the backfiller and the pruner, each only if it is needed.
     fn begin_history(&self, prepared: &Prepared, slot: Slot, key: &SecretKey, events: &Sender<RunEvent>) {
         let wanted = prepared.config.history;
         if bring_up::is_possible(prepared) {
@@ -337,8 +335,9 @@ impl Shared {
         }
     }
 
-    /// Begins the log writer, the executor and the fetcher. Their queues are bounded by what the engine lets be
-    /// uncommitted, by `EXECUTION_QUEUE_BLOCKS` and by one question a peer.
+    /// Spawns the evidence writer, log writer, executor and fetcher. The channels of the last three have no capacity of
+    /// their own: they are bounded by the engine's limit on uncommitted blocks, by `EXECUTION_QUEUE_BLOCKS`, and by one
+    /// request per peer.
     fn begin_workers(
         self,
         executor: Executor,
@@ -394,7 +393,7 @@ impl Shared {
     }
 }
 
-/// Tells the loop that a thread is gone: one that ends, or panics, while the loop runs breaks the node.
+/// A guard that halts the event loop when an essential thread exits or panics.
 struct EndOf {
     name: &'static str,
     events: Sender<RunEvent>,
@@ -402,12 +401,12 @@ struct EndOf {
 
 impl Drop for EndOf {
     fn drop(&mut self) {
-        let broken = RunEvent::Broken(format!("the thread '{}' has ended; see the log", self.name));
+        let broken = RunEvent::Broken(format!("thread '{}' exited unexpectedly; see the log", self.name));
         let _loop_is_gone = self.events.send_timeout(broken, Duration::from_secs(1));
     }
 }
 
-/// Begins a thread that the loop cannot do without.
+/// Spawns a thread whose exit halts the node.
 fn spawn_part(name: &'static str, events: &Sender<RunEvent>, work: impl FnOnce() + Send + 'static) {
     let end = EndOf {
         name,
@@ -419,12 +418,10 @@ fn spawn_part(name: &'static str, events: &Sender<RunEvent>, work: impl FnOnce()
     });
 }
 
-/// Begins a thread of the node.
-///
-/// A system that cannot begin a thread at start-up cannot run the node: the process ends.
+/// Spawns a named thread, and exits the process if that fails.
 fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
     if let Err(error) = thread::Builder::new().name(name.to_owned()).spawn(work) {
-        tracing::error!(name, %error, "a thread could not be started; the node stops");
+        tracing::error!(name, %error, "cannot start a thread; exiting");
         crate::logs::flush();
         std::process::exit(1);
     }
@@ -432,7 +429,7 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
 
 fn first_status(prepared: &Prepared, node: &Node, restart: &Restart, kept: &Kept) -> NodeStatus {
     let engine = restart.beginning.engine.status();
-    debug_assert_ne!(engine.role, Role::Leader, "nobody starts as a leader");
+    debug_assert_ne!(engine.role, Role::Leader, "a node never starts as leader");
     NodeStatus {
         network: prepared.genesis.network_id(),
         slot: node.slot,

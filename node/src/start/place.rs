@@ -1,8 +1,8 @@
-//! Keeps how a node finds its place in the network: its slot, and which of its keys the others know.
+//! Discovery of the node's identity at startup: its slot, and which of its keys the network knows.
 //!
-//! The own chain says it, by the incarnation of the data directory. Where it does not (the node was added after
-//! genesis, or its key was changed while it was away) the others are asked. What they say is believed for reaching them
-//! and for nothing else: who decides, the chain says, and the node has yet to get it.
+//! The node looks up its incarnation in the memberships of its own chain. It asks its peers if it is not listed there,
+//! because it was added later, or if a key rotation may have completed while it was down. The membership that they
+//! report is trusted only for making connections. The voter set always comes from the chain.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,30 +20,30 @@ use crate::init;
 use crate::keys::Keys;
 use crate::members::Standing;
 
-/// How long the others are asked at a time.
+/// Timeout of each request to the peers.
 const ASK: Duration = Duration::from_secs(3);
-/// How long a node that nobody knows waits before it asks again.
+/// Pause between attempts while no peer knows this node.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Where a node belongs.
+/// This node's membership record and keys.
 pub(super) struct Place {
-    /// It, as the latest membership lists it that is known.
+    /// The node's record in the latest known membership.
     pub(super) node: Node,
-    /// Its keys, the one first that the others know.
+    /// The node's keys. The one in use is the one in `node`.
     pub(super) keys: Keys,
-    /// The membership that the others told of, where the own chain does not reach it.
+    /// The membership reported by peers, if it is newer than the one in the local chain.
     pub(super) told: Option<Standing>,
 }
 
-/// What the own chain says.
+/// This node's status according to the local chain.
 enum Own {
     Named(Node),
-    /// The committed block that has removed it.
+    /// The node was removed by the committed block at this height.
     Removed(Height),
     NeverNamed,
 }
 
-/// Finds the place; waits for it where the node is no member yet.
+/// Finds the node's identity. If the node is not a member yet, waits until it has been added.
 pub(super) async fn find(prepared: &Prepared, store: &Store) -> Result<Place, StartError> {
     let failed = |error: StoreError| StartError::Store {
         data: store.dir().to_owned(),
@@ -65,7 +65,7 @@ pub(super) async fn find(prepared: &Prepared, store: &Store) -> Result<Place, St
         }
         return here(prepared, node, None);
     }
-    // Once a change of key is through, the others know no other than the next one.
+    // Try the next key first: once a rotation has completed, peers accept only that one.
     let keys = || next.into_iter().chain([&prepared.key]);
     let in_force = store.block(known.height).map_err(failed)?;
     let mut said = false;
@@ -82,14 +82,14 @@ pub(super) async fn find(prepared: &Prepared, store: &Store) -> Result<Place, St
         }
         if !std::mem::replace(&mut said, true) {
             tracing::warn!(incarnation = %prepared.incarnation,
-                "no node that can be reached knows this one: it waits. Have it added to the network with \
-                 `quipu node add` and its public file");
+                "no reachable peer knows this node; waiting for it to be added. Run `quipu node add` with \
+                     its public file");
         }
         tokio::time::sleep(ASK_AGAIN).await;
     }
 }
 
-/// The place of `node`, if one of the keys here is its own.
+/// Builds the identity for `node`. Fails unless one of the local keys is the key in that record.
 fn here(prepared: &Prepared, node: Node, told: Option<Standing>) -> Result<Place, StartError> {
     let Prepared { key, next_key, .. } = prepared;
     let (in_use, next) = match next_key {
@@ -107,13 +107,14 @@ fn here(prepared: &Prepared, node: Node, told: Option<Standing>) -> Result<Place
     Ok(Place { node, keys, told })
 }
 
-/// The node of this data directory: while joint, as it was before, for its old key still counts.
+/// The record with this data directory's incarnation. In a joint membership the outgoing record is preferred, because
+/// the old key still counts.
 pub(super) fn own_node<'m>(prepared: &Prepared, membership: &'m Membership) -> Option<&'m Node> {
     let mut nodes = membership.outgoing.iter().chain(&membership.nodes);
     nodes.find(|node| node.incarnation == prepared.incarnation)
 }
 
-/// Goes back along the membership blocks of the own chain to the first that names this node.
+/// Searches the local chain's membership blocks, newest first, for one that lists this node.
 fn look(prepared: &Prepared, store: &Store) -> Result<Own, StoreError> {
     let committed = store.commit_hint()?;
     let mut removed = None;
@@ -123,7 +124,7 @@ fn look(prepared: &Prepared, store: &Store) -> Result<Own, StoreError> {
         if let Some(node) = own_node(prepared, &standing.membership) {
             return Ok(removed.map_or_else(|| Own::Named(node.clone()), Own::Removed));
         }
-        // What is not committed may be cut: until then it is still a member.
+        // An uncommitted removal may still be truncated, so the node remains a member until it commits.
         if standing.height <= committed {
             removed = Some(standing.height);
         }
@@ -145,7 +146,7 @@ pub(super) fn standing(store: &Store, at: Height) -> Result<Standing, StoreError
     Ok(Standing { height, membership })
 }
 
-/// The membership that the others have executed last, where they let `key` ask.
+/// Asks the peers for the membership at their last executed block. Returns `None` if none accepts `key` and responds.
 async fn ask(prepared: &Prepared, in_force: Option<&Block>, key: &SecretKey) -> Option<Standing> {
     let network = KnownNetwork::new(prepared.genesis.block()).trusting(in_force?.clone());
     let network = network

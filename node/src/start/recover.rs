@@ -1,9 +1,9 @@
-//! Keeps how the quorum's last survivor goes on: where it stands, what its organisations are asked to sign, and the
-//! block that carries their decision.
+//! Forced recovery after a permanent loss of quorum: inspecting a surviving node, building the request that the
+//! organisations sign, and appending the recovery block.
 //!
-//! Invariants: nothing is done while a quorum answers; the block passes every rule that a verifier knows before it is
-//! written, and it, its term and its commit are one synced write. So the node starts as the only voter of a chain that
-//! is whole. Leaves asking the organisations to the command line.
+//! Recovery is refused while a quorum is reachable. The recovery block must pass all of a verifier's rules before it is
+//! written. The block, its term and the commit height are stored in one synced write, so the node next starts as the
+//! only voter of a valid chain. Collecting the signatures is left to the command line.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -33,100 +33,99 @@ use crate::request_file::RequestFile;
 use crate::watermark::{WATERMARK_FILE, WatermarkFile};
 use crate::{clock, init};
 
-/// How long the others may take to answer.
+/// Timeout of the status request to each peer.
 const ASK: Duration = Duration::from_secs(3);
 
-/// Why the network was not recovered. Nothing was changed.
+/// Why a forced recovery failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// The directory cannot be used.
+    /// The node directory or its store cannot be used.
     #[error(transparent)]
     Start(#[from] StartError),
     /// The node has no chain yet.
-    #[error("this node has never run: it has no chain to go on from. Recover the network on a node that has one")]
+    #[error("this node has never run, so it has no chain to continue from. Run the recovery on a node that has one")]
     NoChain,
-    /// The node does not take part.
-    #[error(
-        "block {0} is the last one here, and this node is no member there: recover the network on a node that is one"
-    )]
+    /// The node is not in the membership at its tip, whose height is given.
+    #[error("this node is not a member as of its last block, {0}. Run the recovery on a node that is a member")]
     NoMember(Height),
-    /// The network can go on by itself.
+    /// A quorum is reachable, so no recovery is needed.
     #[error(
-        "the quorum is not lost: {answering} of {voters} voters are there, this one counted. Nothing was changed. \
-         Start this node, and the network goes on without losing anything"
+        "the quorum is not lost: {answering} of {voters} voters are available, including this node. Nothing \
+             was changed. Start this node, and the network will continue without losing data"
     )]
     Quorum {
-        /// Who answer, and this node where it votes.
+        /// The number of voters that responded, including this node if it is a voter.
         answering: usize,
-        /// All.
+        /// The total number of voters.
         voters: usize,
     },
-    /// A node that is to be kept would have to give up what it has committed, which no node does.
+    /// A node to be kept has committed blocks above this node's tip, and a node never discards committed blocks.
     #[error(
-        "{name} has committed block {committed}, and this node ends with block {tip}: go on from {name} instead. To \
-         give up what only {name} has, leave --keep {name} away, and replace it later"
+        "{name} has committed block {committed}, but this node ends with block {tip}: recover from {name} \
+             instead. To discard the blocks that only {name} has, omit --keep {name} and replace that node \
+             later"
     )]
     Behind {
-        /// The other node.
+        /// The name of the other node.
         name: String,
-        /// There.
+        /// The other node's commit height.
         committed: Height,
-        /// Here.
+        /// The height of this node's tip.
         tip: Height,
     },
-    /// What it had written since is not here.
+    /// The store is an old copy from before an earlier forced recovery.
     #[error(
-        "the network was recovered once already: this node had stored block {} since, and its copy has lost that. \
-         Nothing was changed. Put back a copy of its directory that has it. To give up all that was written after that \
-         recovery, have the organisations decide it, and remove {}",
+        "the network was recovered once already: this node stored block {} afterwards, but this copy of the \
+             store lacks it. Nothing was changed. Restore a copy of the directory that has it. To discard \
+             everything written since that recovery, get the organisations' approval and remove {}",
         last.height,
         watermark.display()
     )]
     Again {
-        /// Its last block then.
+        /// The last block that the node had acknowledged, according to its watermark.
         last: BlockId,
-        /// What remembers it.
+        /// The path of the watermark file.
         watermark: PathBuf,
     },
-    /// There is no such node to be kept.
-    #[error("there is no other node '{name}' to be kept; the others are {others}")]
+    /// A name given with `--keep` is not that of another node.
+    #[error("there is no other node '{name}' to keep; the other nodes are {others}")]
     NoNode {
-        /// What was asked for.
+        /// The name that was given.
         name: String,
-        /// Those that there are.
+        /// The names of the other nodes, separated by commas.
         others: String,
     },
-    /// The organisations decided something else, or too few of them did.
-    #[error("the request cannot be carried out here, and nothing was changed: {0}")]
+    /// The request does not match this chain, or lacks approvals.
+    #[error("the request cannot be applied on this node, and nothing was changed: {0}")]
     Refused(Fault),
-    /// The request is about a node that there is not.
-    #[error("the request names a node that this network does not have, and nothing was changed: make it anew")]
+    /// The request refers to a node that is not in the membership.
+    #[error("the request names a node that is not in this network, and nothing was changed; create a new request")]
     Unknown,
 }
 
-/// Another node, and where it says that it stands.
+/// Another node and the status that it reported.
 pub struct Other {
-    /// Which.
+    /// The node's membership record.
     pub node: Node,
-    /// None where it does not answer.
+    /// The reported status, or `None` if the node did not respond.
     pub status: Option<Box<NodeStatus>>,
 }
 
-/// A stopped node from whose chain the network can go on. Nobody else uses its directory meanwhile.
+/// A stopped node from whose chain the network can continue. It holds the lock on the node directory.
 pub struct Survivor {
-    /// This node.
+    /// This node's membership record.
     pub node: Node,
-    /// All others that the last membership names.
+    /// All other nodes in the latest membership.
     pub others: Vec<Other>,
-    /// The end of its chain.
+    /// The tip of this node's chain.
     pub tip: Arc<ChainTip>,
-    /// The last block that it had stored once, where its copy has not got it any more.
+    /// The last block that the node acknowledged, if its store no longer has it.
     pub lost: Option<BlockId>,
-    /// The last start that it is known to have claimed, which an old copy does not know.
+    /// The start counter from the watermark. An old copy of the store has a lower one.
     claimed: u64,
-    /// Its newest certificate.
+    /// The newest certificate in the store.
     certificate: Option<Certificate>,
-    /// From here on the stored chain is damaged.
+    /// The height of the first corrupt block, at which the log must be truncated.
     cut: Option<Height>,
     in_force: Block,
     key: SecretKey,
@@ -136,10 +135,10 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Reads where the node of a directory stands, and asks the others whether they are there.
+    /// Opens the node's store, reads its tip and requests the status of the other nodes.
     ///
     /// # Errors
-    /// [`RecoverError`], also where the network can go on by itself.
+    /// A [`RecoverError`], in particular if a quorum is still reachable.
     pub async fn find(prepared: &Prepared) -> Result<Self, RecoverError> {
         let lock = lock(&prepared.dir)?;
         let data = prepared.dir.join(DATA_DIR);
@@ -183,8 +182,8 @@ impl Survivor {
         Ok(survivor)
     }
 
-    /// What the organisations decide, they decide of what was there then: their word does not serve a second time for
-    /// what came after it.
+    /// Fails if the store predates an earlier recovery. The organisations approved losing what was lost at that time,
+    /// and their approval must not be reused to discard what was written afterwards.
     fn demand_first_time(&self, dir: &Path) -> Result<(), RecoverError> {
         let recovered = |lost: &BlockId| lost.term >= self.tip.id().term.plus(RECOVERY_LEAP);
         match self.lost.filter(recovered) {
@@ -196,7 +195,7 @@ impl Survivor {
         }
     }
 
-    /// Nothing is decided over the heads of a quorum that is there.
+    /// Fails if this node and the nodes that responded form a quorum.
     fn demand_loss(&self) -> Result<(), RecoverError> {
         let members = configuration(self.tip.membership());
         let there = |slot: Slot| slot == self.node.slot || self.others.iter().any(|other| other.answers(slot));
@@ -217,10 +216,11 @@ impl Survivor {
         certificate.map_or(Height::ZERO, |certificate| certificate.height)
     }
 
-    /// What the organisations are to sign: this node decides alone, and those who are `kept` get its chain.
+    /// Builds the unsigned request: this node becomes the only voter, and the nodes named in `kept` become learners.
+    /// The request expires after `valid`.
     ///
     /// # Errors
-    /// Where there is no node of such a name.
+    /// If a name in `kept` is unknown, or that node has committed blocks above this node's tip.
     pub fn request(&self, kept: &[String], valid: Duration) -> Result<RequestFile<SignedRecovery>, RecoverError> {
         let request = RecoveryRequest {
             network: self.tip.network(),
@@ -236,7 +236,7 @@ impl Survivor {
         RequestFile::new(self.in_force.clone(), SignedRecovery { request, approvals }).ok_or(RecoverError::Unknown)
     }
 
-    /// The slot of the node of that name, which is to take this node's chain.
+    /// The slot of the named node, after checking that it can follow this node's chain.
     fn follower(&self, name: &str) -> Result<Slot, RecoverError> {
         let found = self.others.iter().find(|other| other.node.name == name);
         let Some(other) = found else {
@@ -255,10 +255,11 @@ impl Survivor {
         Ok(other.node.slot)
     }
 
-    /// Goes on as the organisations decided: the next start leads.
+    /// Applies the signed request by appending and committing the recovery block. The node next starts as the only
+    /// voter.
     ///
     /// # Errors
-    /// Where a verifier would refuse the block, or the disk does.
+    /// If a verifier would reject the block, or the store or the watermark cannot be written.
     pub fn go_on(mut self, request: SignedRecovery) -> Result<Recovered, RecoverError> {
         let broken = |error: String| broken(&self.store, &error);
         let vote = self.store.vote().map_err(|error| broken(error.to_string()))?;
@@ -271,8 +272,8 @@ impl Survivor {
         };
         let parent = self.tip.header();
         let time = clock::wall().max(parent.time);
-        // Where the organisations decide it again, over an old copy, this node must sign nothing in a term in which it
-        // may have signed before: that would be evidence against it. A millisecond has room for no election.
+        // If recovery is repeated on an old copy, this node must not reuse a term in which it may have signed, because
+        // that would be equivocation. Skipping one term per elapsed millisecond is enough: no election is that fast.
         let leap = RECOVERY_LEAP.saturating_add(time.since(parent.time));
         let term = vote.term.max(parent.term).plus(leap);
         let header = self.tip.next(term, time, self.node.slot, parent.executed, &body);
@@ -286,11 +287,11 @@ impl Survivor {
         let changes = cut.into_iter().chain([
             LogChange::Append(block),
             LogChange::Vote(VoteRecord { term, voted_for: None }),
-            // Those who are kept remember it, and would take a lower one for that of an old copy.
+            // The kept nodes remember the start counter, and would treat a lower one as a sign of lost writes.
             LogChange::Start(starts),
-            // Nobody else is asked any more.
+            // The block commits at once, because this node is now the only voter.
             LogChange::CommitHint(accepted.height),
-            // What this node had promised and lost is among what the organisations give up.
+            // Cancel any amnesia recovery: the organisations have accepted the loss of this node's missing blocks.
             LogChange::Recover(None),
         ]);
         let written = self.store.write_log(&changes.collect::<Vec<_>>(), true);
@@ -304,7 +305,7 @@ impl Survivor {
         let noted = self.watermark.write(&promise).and_then(|()| self.watermark.sync());
         noted.map_err(|error| {
             broken(format!(
-                "the network is recovered, but its watermark was not written: {error}"
+                "the recovery was applied, but the watermark file could not be written: {error}"
             ))
         })?;
         Ok(recovered)
@@ -324,7 +325,7 @@ fn broken(store: &Store, error: &impl ToString) -> RecoverError {
     })
 }
 
-/// All others of a membership, each asked where it stands.
+/// Requests the status of all other nodes in `membership`, concurrently.
 async fn ask_others(membership: &Membership, contacts: &[Contact], own: &Node, key: &SecretKey) -> Vec<Other> {
     let mut asked = JoinSet::new();
     let mut slots = vec![own.slot];

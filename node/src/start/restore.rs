@@ -1,8 +1,8 @@
-//! Keeps how replica and engine are rebuilt from what is stored.
+//! Loading the state of the replica and the Raft engine from storage.
 //!
-//! Invariants: what is restored is what is on the disk; blocks above the base are checked again before they count. A
-//! damaged block above what is executed ends the chain there ([`Restart::cut`]); one below is repaired later.
-//! Leaves where it is stored to [`Stored`]: the store in the product, an image in the simulator.
+//! Blocks above the commit height are validated again. A corrupt block above the executed height ends the chain
+//! ([`Restart::cut`]); one at or below it is repaired later. Storage is accessed through [`Stored`], which the store
+//! and the simulator's disk both implement.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -26,11 +26,14 @@ use crate::chain_block::{ChainBlock, configuration};
 use crate::keys::Keys;
 use crate::replica::Beginning;
 
-/// What a start reads. Heights above the tip hold nothing.
+/// The storage reads that startup needs. Heights above the tip read as `None`.
 #[expect(missing_docs, reason = "as the methods of `Store` of the same names")]
-#[expect(clippy::missing_errors_doc, reason = "where it cannot be read, or is damaged")]
+#[expect(
+    clippy::missing_errors_doc,
+    reason = "each method fails if the record is unreadable or corrupt"
+)]
 pub trait Stored {
-    /// Why it could not be read.
+    /// The error of a failed read.
     type Error: Display;
 
     fn tip(&self) -> BlockId;
@@ -47,42 +50,43 @@ pub trait Stored {
     fn block(&self, height: Height) -> Result<Option<Block>, Self::Error>;
     fn frontier_to(&self, last: Height) -> Result<Frontier, Self::Error>;
     fn executed_at(&self, height: Height) -> Result<Option<Executed>, Self::Error>;
-    /// Whether the disk did not answer, as opposed to having answered with something damaged.
+    /// Whether the error may be transient, such as an I/O failure, as opposed to corrupt data.
     fn may_pass(error: &Self::Error) -> bool;
 }
 
-/// Who starts, and how.
+/// The inputs to loading that do not come from the store.
 pub struct Start<'a> {
-    /// This node.
+    /// This node's membership record.
     pub node: &'a Node,
-    /// Its keys.
+    /// This node's signing keys.
     pub keys: &'a Keys,
-    /// What it noted of its promises beside the store.
+    /// The watermark read from the watermark file, if any.
     pub watermark: Option<Promise>,
-    /// Times and limits of the engine.
+    /// The engine's timeouts and limits.
     pub settings: Settings,
 }
 
-/// What a start begins with.
+/// The state loaded from storage.
 pub struct Restart {
-    /// For the replica, engine included.
+    /// The replica's initial state, including the engine.
     pub beginning: Beginning,
-    /// The end of the committed chain.
+    /// The tip of the committed chain.
     pub base: Arc<ChainTip>,
-    /// The blocks above it.
+    /// The stored blocks above `base`, in order.
     pub blocks: Vec<ChainBlock>,
-    /// The end of the whole chain.
+    /// The tip of the whole chain.
     pub tip: Arc<ChainTip>,
-    /// From here on the stored chain is damaged: the caller cuts it before anything is appended.
+    /// The height of the first corrupt block. The caller must truncate the log there before anything is appended.
     pub cut: Option<Height>,
-    /// What the node must have again before it takes part: the caller writes it down, in one piece with the cut.
+    /// The block that amnesia recovery must reach before the node is active again. The caller must store it atomically
+    /// with the truncation.
     pub lacking: Option<BlockId>,
 }
 
-/// Reads everything that a replica starts from.
+/// Loads everything that a replica needs to start.
 ///
 /// # Errors
-/// What is damaged or does not fit, in words.
+/// A description of the unreadable, corrupt or inconsistent data.
 pub fn read<S: Stored>(
     stored: &S,
     executed: Executed,
@@ -111,7 +115,7 @@ pub fn read<S: Stored>(
         watermark: start.watermark,
         recovering: lacking,
         signed: words(stored.signed())?,
-        // Who was removed does not start: see `place`.
+        // A removed node never gets here: the identity check fails first.
         retired: None,
     };
     let engine = Raft::new(start.settings, restored, RaftRules, now, entropy);
@@ -136,40 +140,40 @@ pub fn read<S: Stored>(
     })
 }
 
-/// The stored chain from the last committed block on.
+/// The stored chain from the last committed block onwards.
 pub(super) struct Chain {
-    /// The end of what is committed.
+    /// The tip of the committed chain.
     pub(super) base: Arc<ChainTip>,
-    /// The sound blocks above it.
+    /// The valid blocks above `base`.
     pub(super) blocks: Vec<ChainBlock>,
-    /// The first height that is damaged.
+    /// The height of the first corrupt block, if any.
     pub(super) cut: Option<Height>,
 }
 
-/// Reads the end of the chain, of which `executed` is the last executed height.
+/// Reads the committed tip and the blocks above it. `executed` is the last executed height.
 pub(super) fn chain<S: Stored>(stored: &S, executed: Height) -> Result<Chain, String> {
-    // What is executed was committed, also where the hint on the disk is older.
+    // An executed block is committed, even if the stored commit hint is older.
     let committed = words(stored.commit_hint())?.max(executed).min(stored.tip().height);
-    // A header between the executed and the committed one may be damaged: then the chain ends below it.
+    // If a header between the executed and the committed height is corrupt, fall back to the executed height.
     let base = chain_tip(stored, committed).or_else(|_| chain_tip(stored, executed))?;
     let base = Arc::new(base);
     let (blocks, cut) = blocks_above(stored, &base)?;
     Ok(Chain { base, blocks, cut })
 }
 
-/// The end of the chain that `blocks` make on `base`.
+/// The tip of the chain formed by `blocks` on top of `base`.
 pub(super) fn end(base: &Arc<ChainTip>, blocks: &[ChainBlock]) -> Arc<ChainTip> {
     let last = blocks.last().and_then(ChainBlock::tip);
     Arc::clone(last.unwrap_or(base))
 }
 
-/// What a recovery must get: of the last one, where it did not end, and the end of the chain where that is damaged. It
-/// was durable and may have been acknowledged, and what is noted beside the store may be older than it.
+/// The target of amnesia recovery: the highest of an unfinished earlier target, the tip of a corrupt log, and a block
+/// that RocksDB dropped on opening. Such blocks may have been acknowledged, and the watermark may not cover them yet.
 fn lacking<S: Stored>(stored: &S, cut: Option<Height>) -> Result<Option<BlockId>, S::Error> {
     let known = stored.recovering()?;
     let end = cut.map(|_| stored.tip());
     let gone = if stored.cut_at_opening() {
-        // Nobody can read what it was: a block above the tip, of the latest term at most.
+        // The dropped record is unreadable. Assume a block above the tip, in the latest term that it could have had.
         Some(BlockId {
             height: stored.tip().height.next(),
             term: stored.vote()?.term,
@@ -182,7 +186,7 @@ fn lacking<S: Stored>(stored: &S, cut: Option<Height>) -> Result<Option<BlockId>
     Ok(all.max_by_key(|id| (id.term, id.height)))
 }
 
-/// Whether nobody could bring back what is lost, and the operator has said to go on without it: see `kept`.
+/// Whether this node is the only voter and the operator has removed the watermark file to accept lost writes.
 fn goes_on_alone(start: &Start<'_>, base: &ChainTip) -> bool {
     let mut voters = base.membership().voters();
     start.watermark.is_none() && voters.all(|voter| voter.slot == start.node.slot)
@@ -201,7 +205,7 @@ fn chain_tip<S: Stored>(stored: &S, height: Height) -> Result<ChainTip, String> 
     ChainTip::restore(header, hash, frontier, &in_force).map_err(|fault| fault.to_string())
 }
 
-/// The sound blocks on `base`, and the first height that is damaged.
+/// The valid blocks above `base`, and the height of the first corrupt one.
 fn blocks_above<S: Stored>(stored: &S, base: &Arc<ChainTip>) -> Result<(Vec<ChainBlock>, Option<Height>), String> {
     let mut blocks = Vec::new();
     let mut tip = Arc::clone(base);
@@ -209,18 +213,18 @@ fn blocks_above<S: Stored>(stored: &S, base: &Arc<ChainTip>) -> Result<(Vec<Chai
         let height = tip.id().height.next();
         let block = match stored.block(height) {
             Ok(Some(block)) => block,
-            // Cut now, a sound block would be gone for a fault of the moment.
+            // Truncating here could discard a valid block because of a transient error.
             Err(error) if S::may_pass(&error) => {
                 return Err(format!(
-                    "{error}. Nothing was changed: start the node again, and if this comes back, check the disk, the \
-                     permissions of the files and the limit on open files"
+                    "{error}. Nothing was changed: start the node again, and if the error persists, check \
+                         the disk, the file permissions and the limit on open files"
                 ));
             }
             Ok(None) | Err(_) => return Ok((blocks, Some(height))),
         };
         let next = match tip.check_stored(&block) {
             Ok(next) => next,
-            // Sound by itself, and of another branch: what stands there is not what was written last.
+            // The block is intact but belongs to another branch, so the write that replaced it was lost.
             Err(Fault::WrongPrevious { .. }) => return Ok((blocks, Some(height))),
             Err(fault) => return Err(format!("block {height}: {fault}")),
         };
@@ -230,7 +234,7 @@ fn blocks_above<S: Stored>(stored: &S, base: &Arc<ChainTip>) -> Result<(Vec<Chai
     Ok((blocks, None))
 }
 
-/// Own quadruples that a block above the committed ones may name.
+/// The local execution commitments from `from` to the executed height. Uncommitted blocks may reference them.
 fn quadruples<S: Stored>(stored: &S, from: Height, executed: Executed) -> Result<BTreeMap<Height, Executed>, S::Error> {
     let mut quadruples = BTreeMap::from([(executed.height, executed)]);
     let mut height = from.min(executed.height);
@@ -243,8 +247,8 @@ fn quadruples<S: Stored>(stored: &S, from: Height, executed: Executed) -> Result
     Ok(quadruples)
 }
 
-/// Greatest height of a block with transactions that no header names as executed yet; lower ones do not matter.
-/// One that cannot be read may have some.
+/// The height of the last block with transactions above the tip's execution commitment, or 0 if there is none. A block
+/// whose header is unreadable is assumed to have transactions.
 fn last_transactions<S: Stored>(stored: &S, tip: &ChainTip) -> Height {
     let mut height = tip.id().height;
     while height > tip.header().executed.height {
@@ -257,7 +261,7 @@ fn last_transactions<S: Stored>(stored: &S, tip: &ChainTip) -> Height {
     Height::ZERO
 }
 
-/// The newest certificate, where its block is here. One that cannot be read is made up for by the next.
+/// The newest certificate, if its block is in this chain. An unreadable one is ignored, as the next will replace it.
 pub(super) fn certificate<S: Stored>(stored: &S, tip: &ChainTip) -> Option<Certificate> {
     let newest = stored.newest_certificate().ok().flatten()?;
     let header = stored.header(newest.height).ok().flatten();

@@ -1,6 +1,6 @@
-//! Keeps what whoever needs others' help meets outside of this process: the others, time, and the room on the disk.
+//! The network, clock and disk that state sync uses, behind a trait.
 //!
-//! Tests put a world of their own in its place, in which peers lie and hours pass at once. Decides nothing.
+//! Tests substitute an environment with Byzantine peers and virtual time.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,49 +15,52 @@ use crate::client::{Client, ClientError, ClientSettings, Endpoint};
 use crate::client_protocol::{Answer, Call};
 use crate::config::Contact;
 
-/// How long one may be silent: a chunk takes a while on a slow line.
+/// The sync client's request timeout. It is long because a chunk takes a while on a slow link.
 const QUIET: Duration = Duration::from_secs(10);
 
-/// See [`call_while_arriving`]. Far more than keep-alive packets amount to.
+/// The bytes that must arrive in each period of [`call_while_arriving`]. Keep-alive packets amount to far less.
 const LEAST_PROGRESS_BYTES: u64 = 64 * 1024;
-/// The longest answer fits into this many periods at the least progress.
+/// The number of periods after which a request times out regardless. It allows for the largest response at the minimum
+/// rate.
 const MAX_PERIODS: u32 = 64;
 
-/// See the module.
+/// The I/O that state sync and backfill perform.
 pub trait Outside {
-    /// Asks these nodes at the same time; none from whoever does not answer within so long.
+    /// Sends `call` to all `nodes` concurrently. Returns their responses in the same order, with `None` for a node that
+    /// fails or makes no progress for the duration `within`.
     fn ask(&self, nodes: &[Slot], call: &Call, within: Duration) -> Vec<Option<Answer>>;
 
-    /// The time.
+    /// The current monotonic time.
     fn now(&self) -> Instant {
         Instant::now()
     }
 
-    /// Waits.
+    /// Sleeps for `pause`.
     fn rest(&self, pause: Duration) {
         thread::sleep(pause);
     }
 
-    /// Bytes that are free for what arrives.
+    /// The free disk space available to the download, in bytes.
     ///
     /// # Errors
-    /// Where the file system does not answer.
+    /// If the file system cannot be queried.
     fn free_space(&self, arrival: &Arrival) -> Result<u64, StoreError> {
         arrival.free_space()
     }
 
-    /// Ends the connections.
+    /// Closes the connections.
     fn close(self);
 }
 
-/// The network as it is. It has a runtime of its own, so that it neither holds the node's up nor outlives it.
+/// The production environment. It has its own Tokio runtime, so that it neither blocks the node's runtime nor depends
+/// on its lifetime.
 pub struct Lines {
     client: Client,
     runtime: Runtime,
 }
 
 impl Lines {
-    /// To these nodes, which know `key`.
+    /// Creates a client for `peers` that authenticates with `key`.
     pub(super) fn new(peers: Vec<Endpoint>, contacts: &[Contact], key: &SecretKey) -> Result<Self, ClientError> {
         let settings = ClientSettings {
             request_timeout: QUIET,
@@ -82,7 +85,7 @@ impl Outside for Lines {
         let answers = asked.into_iter().map(|answer| match self.runtime.block_on(answer) {
             Ok(Some(Ok(answer))) => Some(answer),
             other => {
-                tracing::debug!(?other, "a node does not answer");
+                tracing::debug!(?other, "sync peer did not respond");
                 None
             }
         });
@@ -95,8 +98,8 @@ impl Outside for Lines {
     }
 }
 
-/// Calls a node, and gives up when less than [`LEAST_PROGRESS_BYTES`] have arrived `within` a period. A chunk of some
-/// megabytes takes minutes on a slow link.
+/// Sends a request, and gives up if fewer than [`LEAST_PROGRESS_BYTES`] arrive in any period of length `within`. A
+/// fixed timeout would not do, because a chunk of several megabytes takes minutes on a slow link.
 async fn call_while_arriving(
     client: Client,
     node: Slot,

@@ -1,5 +1,5 @@
-//! Keeps every metric: what it is called, what it means, where its value comes from. `docs/metrics.md` is written from
-//! this table, and a test holds the two against each other.
+//! The table of all metrics, with their names, help texts and sources. `docs/metrics.md` is generated from it, and a
+//! test checks that the file is current.
 
 use quipu_ledger::store::Load;
 
@@ -9,7 +9,7 @@ use crate::client_protocol::NodeStatus;
 use crate::network::SessionLoad;
 use crate::stages::StageRead;
 
-/// Every metric of a node, by what it is about.
+/// All metrics of a node, grouped by subject.
 pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_build_info",
@@ -89,7 +89,7 @@ pub const CATALOGUE: &[Metric] = &[
     ),
     gauge(
         "quipu_queue_transactions",
-        "Waiting transactions, by queue: door (awaiting admission), replica (awaiting a block or their result).",
+        "Waiting transactions, by queue: door (the ingress queue), replica (awaiting a block or their result).",
         |reading| {
             let queues = reading.node.iter().flat_map(|node| {
                 let replica = by(["replica"], Value::Whole(node.status.waiting));
@@ -333,19 +333,19 @@ const fn metric(kind: Kind, name: &'static str, help: &'static str, read: Read) 
 }
 
 impl Metric {
-    /// With several values, told apart by these.
+    /// Sets the metric's label names.
     const fn labelled(self, labels: &'static [&'static str]) -> Self {
         Self { labels, ..self }
     }
 }
 
-/// The only value of a metric.
+/// A sample without labels.
 fn alone(value: Value) -> Sample {
     let labels = Vec::new();
     Sample { labels, value }
 }
 
-/// One of several values.
+/// A sample with the given label values.
 fn by<const N: usize>(labels: [impl ToString; N], value: Value) -> Sample {
     let labels = labels.map(|label| label.to_string()).into();
     Sample { labels, value }
@@ -387,7 +387,7 @@ fn stages(reading: &Reading, read: impl Fn(&StageRead) -> Value) -> Vec<Sample> 
     stages.map(|stage| by([&stage.name], read(stage))).collect()
 }
 
-/// Of the nodes with which there is a session.
+/// One sample for each connected peer.
 fn peers(reading: &Reading, read: impl Fn(&SessionLoad) -> Value) -> Vec<Sample> {
     let peers = reading.node.iter().flat_map(|node| &node.peers);
     let connected = peers.filter_map(|(name, session)| Some((name, session.as_ref()?)));

@@ -1,4 +1,4 @@
-//! Keeps everything that the metrics of one moment are made of, read once.
+//! The raw values behind all metrics, collected once per scrape.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,36 +14,36 @@ use crate::operations::health::{Failing, Health};
 use crate::stages::StageRead;
 use crate::usage::Usage;
 
-/// A node at one moment; of one that starts, only what any process has.
+/// The values for one scrape. While the node is starting, only the process-level values are present.
 #[derive(Debug)]
 pub(super) struct Reading {
     pub(super) usage: Usage,
-    /// Open files, and how many may be open.
+    /// The number of open files, and the limit.
     pub(super) files: (u64, u64),
-    /// Which part fails, where one does.
+    /// The name of the failing readiness check, if any.
     pub(super) failing: Option<&'static str>,
     pub(super) node: Option<Node>,
 }
 
-/// A node that takes part.
+/// The values that exist only once the node is active.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) status: NodeStatus,
-    /// Time of the last executed block, ms.
+    /// The time of the last executed block, in milliseconds since 1970.
     pub(super) executed_time: u64,
-    /// How far that is ahead of the clock, ms.
+    /// How far that time is ahead of the local clock, in milliseconds.
     pub(super) chain_ahead_ms: u64,
-    /// Executed with effect, and without.
+    /// The numbers of applied and of failed transactions.
     pub(super) results: (u64, u64),
     pub(super) leader_changes: u64,
     pub(super) stages: Vec<StageRead>,
-    /// Verified signatures, and how long that took.
+    /// The number of verified signatures, and the time spent verifying them.
     pub(super) signatures: (u64, Duration),
     pub(super) door: Room,
     pub(super) clients: usize,
-    /// The other nodes by name, and the session with each that has one.
+    /// The other nodes by name, with session statistics for those that are connected.
     pub(super) peers: BTreeMap<String, Option<SessionLoad>>,
-    /// None where the database does not answer.
+    /// RocksDB statistics, or `None` if they could not be read.
     pub(super) store: Option<Load>,
 }
 
@@ -77,7 +77,7 @@ impl Reading {
     }
 }
 
-/// Open files, and the limit that the system has set; 0 where it does not tell.
+/// The number of open files and the soft limit. Each is 0 if it cannot be read.
 fn files() -> (u64, u64) {
     let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let (soft, _) = rlimit::Resource::NOFILE.get().unwrap_or_default();
