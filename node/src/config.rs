@@ -377,7 +377,7 @@ impl ConfigFile {
         if (1..buffers).contains(&self.disk.min_free_mib) {
             return Err(format!(
                 "disk.min_free_mib: must be at least {buffers} (memory.write_buffers_mib), so that the \
-                     write buffers can still be flushed, or 0 to disable the limit"
+                 write buffers can still be flushed, or 0 to disable the limit"
             ));
         }
         if self.disk.min_free_mib > 1024 * 1024 {

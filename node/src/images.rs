@@ -50,7 +50,7 @@ impl Images {
     }
 
     /// Responds with the chunk that has this hash, or with the manifest if `chunk` is `None`. The response is
-    /// [`Supply::Later`] if the snapshot is not ready in time.
+    /// [`SyncResponse::Later`] if the snapshot is not ready in time.
     pub async fn answer(&self, chunk: Option<Hash>) -> Answer {
         let (answer, answered) = oneshot::channel();
         if !self.ask(Ask { chunk, answer }) {

@@ -76,8 +76,8 @@ pub enum InitError {
     /// The data directory was emptied, or was not created by `init`.
     #[error(
         "{path} does not exist: this data directory was emptied, or was not created by `quipu-node init`. A \
-             node cannot restart with an empty data directory; create a new node with `quipu-node init` and \
-             have it added to the network"
+         node cannot restart with an empty data directory; create a new node with `quipu-node init` and \
+         have it added to the network"
     )]
     NoIncarnation {
         /// The path of the missing incarnation file.

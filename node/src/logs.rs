@@ -25,7 +25,7 @@ pub enum LogError {
     /// The filter is invalid.
     #[error(
         "'{filter}' is not a valid log filter: {message}. Use a level (info), or levels by module \
-             (info,quipu_node=debug)"
+         (info,quipu_node=debug)"
     )]
     Filter {
         /// The rejected filter, truncated to 80 characters.

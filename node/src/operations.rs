@@ -49,7 +49,7 @@ const NOTHING: Kind = (
     StatusCode::NOT_FOUND,
     "No such route",
     "this server has /livez, /readyz, /version, /metrics and /log; the ledger API is at the address under \
-         [http]",
+     [http]",
 );
 const NO_FILTER: Kind = (
     "log_filter",

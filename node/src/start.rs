@@ -64,7 +64,7 @@ pub enum StartError {
     /// The genesis lists this node's key with a different incarnation.
     #[error(
         "the genesis lists incarnation {expected} for node '{node}', but this directory has {found}; use \
-             the directory whose public file went into the genesis"
+         the directory whose public file went into the genesis"
     )]
     WrongIncarnation {
         /// The node's name.
@@ -77,7 +77,7 @@ pub enum StartError {
     /// The membership lists this node with a key that is not in its directory.
     #[error(
         "the network lists node '{node}' with key {expected}, but this directory has key {found}: restore \
-             the matching key file, or change the key with `quipu node rotate`"
+         the matching key file, or change the key with `quipu node rotate`"
     )]
     OtherKey {
         /// The node's name.
@@ -90,8 +90,8 @@ pub enum StartError {
     /// A committed membership change has removed this node.
     #[error(
         "this node was removed from the network in block {height}. Its copy of the chain is unchanged and \
-             can still be verified. To use this machine again, create a new node with `quipu-node init` and \
-             have it added"
+         can still be verified. To use this machine again, create a new node with `quipu-node init` and \
+         have it added"
     )]
     Removed {
         /// The height of the membership block that removed the node.
@@ -106,8 +106,8 @@ pub enum StartError {
     /// The store is missing, although the incarnation file says that one was created.
     #[error(
         "{data} has lost its chain: the store is missing, but this node has run before. A node cannot \
-             restart empty under the same incarnation; create a new node with `quipu-node init` and have it \
-             added to the network"
+         restart empty under the same incarnation; create a new node with `quipu-node init` and have it \
+         added to the network"
     )]
     LostStore {
         /// The data directory.
@@ -116,9 +116,9 @@ pub enum StartError {
     /// The store has lost acknowledged blocks, and there is no other voter to fetch them from.
     #[error(
         "the store in {data} ends at block {tip}; {missing} blocks or more that this node had stored and \
-             acknowledged are missing or corrupt. It is the only voter, so no other node can supply them. \
-             Nothing was changed. Restore a copy of the directory that has them. To continue without them and \
-             lose acknowledged transactions, remove {watermark}"
+         acknowledged are missing or corrupt. It is the only voter, so no other node can supply them. \
+         Nothing was changed. Restore a copy of the directory that has them. To continue without them and \
+         lose acknowledged transactions, remove {watermark}"
     )]
     LostBlocks {
         /// The data directory.

@@ -2,7 +2,7 @@
 //!
 //! The caller verifies each response before it sends the next request, so invalid data can be attributed to a peer,
 //! which is then banned. A peer that is slow or cannot help is tried again after all the others. The methods block, and
-//! must not be called from within a Tokio runtime. All I/O goes through [`Outside`].
+//! must not be called from within a Tokio runtime. All I/O goes through [`SyncEnvironment`].
 
 mod outside;
 #[cfg(test)]

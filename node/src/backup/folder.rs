@@ -32,7 +32,7 @@ pub(super) enum MakeError {
     /// The destination does not have enough free space.
     #[error(
         "{} has {} bytes free, but the backup needs {} and {floor} must stay free: remove old backups, or \
-             set backup.dir in node.toml to another disk", dir.display(), room.free, room.needed
+         set backup.dir in node.toml to another disk", dir.display(), room.free, room.needed
     )]
     NoRoom { dir: PathBuf, room: Room, floor: u64 },
     #[error("{}: {source}", path.display())]

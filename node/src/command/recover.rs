@@ -85,7 +85,7 @@ const fn future(certificates: bool) -> &'static str {
         "then add nodes and promote them to voters."
     } else {
         "this node will remain the only voter, because this network has certificates disabled. To have \
-             several voters again, create a new network and copy this network's data into it."
+         several voters again, create a new network and copy this network's data into it."
     }
 }
 
@@ -108,7 +108,7 @@ fn stand(survivor: &Survivor) -> String {
     if let Some(lost) = survivor.lost {
         text.push_str(&format!(
             "\n\nThis copy is incomplete: the node once stored block {} of term {}. Look for a better copy \
-                 first.",
+             first.",
             lost.height, lost.term
         ));
     }

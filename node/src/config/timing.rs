@@ -60,7 +60,7 @@ impl Timing {
         if !(TICK_MS..=most).contains(&self.heartbeat_ms) {
             return Err(format!(
                 "timing.heartbeat_ms: must be between {TICK_MS} and {most} (a quarter of \
-                     timing.election_ms), so that a few late heartbeats do not start an election"
+                 timing.election_ms), so that a few late heartbeats do not start an election"
             ));
         }
         Ok(())

@@ -117,7 +117,7 @@ async fn client(shared: &Arc<Shared>, key: PublicKey, connection: quinn::Connect
         return;
     }
     let Some(ticket) = shared.clients.admit(key, shared.settings.max_clients) else {
-        tracing::warn!(client = %key, from = %connection.remote_address(), "refused a client connection: too many clients");
+        tracing::warn!(client = %key, from = %connection.remote_address(), "too many clients; refused");
         close(&connection, CloseCode::Full);
         return;
     };

@@ -1,10 +1,10 @@
 //! The node's QUIC network: one session with each peer, and the connections of clients.
 //!
-//! Every connection proves its key in the TLS handshake, and is closed if that key leaves the [`Directory`]. A
-//! connection with an unknown key cannot open a stream, and is closed with [`CloseCode::Stranger`]. For each slot,
+//! Every connection proves its key in the TLS handshake, and is closed if that key leaves the [`ConnectionDirectory`].
+//! A connection with an unknown key cannot open a stream, and is closed with [`CloseCode::Stranger`]. For each slot,
 //! every `Up` event is followed by its `Down` before the next `Up`. Every queue is bounded.
 //!
-//! This module only transports messages. The replica interprets peer frames, and a [`CallHandler`] client requests.
+//! This module only transports messages. The replica interprets peer frames, and a [`RequestHandler`] client requests.
 
 mod accept;
 pub(crate) mod backlog;

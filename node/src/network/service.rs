@@ -1,9 +1,10 @@
 //! The server side of a client connection: one bidirectional stream, with responses sent in order of completion.
 //!
 //! At most [`MAX_WAITING_REQUESTS`] requests, totalling [`REQUEST_BUDGET`] bytes, may be pending. Further requests get
-//! the response *busy*. A request starts only after it has reserved its largest possible response in [`ANSWER_BUDGET`],
-//! and holds the actual size until the response is written. A submitted transaction counts as pending but needs no
-//! task, because the thread that learns its outcome sends the response. Responses are written in batches.
+//! the response *busy*. A request starts only after it has reserved its largest possible response in
+//! [`RESPONSE_BUDGET`], and holds the actual size until the response is written. A submitted transaction counts as
+//! pending but needs no task, because the thread that learns its outcome sends the response. Responses are written in
+//! batches.
 
 use std::sync::Arc;
 
@@ -32,11 +33,11 @@ use crate::reply::Reply;
 const REQUEST_BUDGET: usize = 64 * 1024 * 1024;
 /// Maximum total size of a connection's reserved and unwritten responses, in bytes.
 const ANSWER_BUDGET: usize = 32 * 1024 * 1024;
-/// Maximum number of long-polling requests ([`Call::waits`]) per connection.
+/// Maximum number of long-polling requests ([`RequestBody::waits`]) per connection.
 const MAX_AWAITS: usize = 64;
 /// Maximum size of a response that carries no value, page, proof or block, in bytes.
 const SMALL_ANSWER: usize = 4 * 1024;
-/// Maximum size of the response to [`Call::Measures`], with every histogram bucket in use and every thread listed.
+/// Maximum size of the response to [`RequestBody::Measures`], with all histogram buckets and threads present.
 const LONGEST_MEASURES: usize = 128 * 1024;
 /// Maximum number of responses per write, and of *busy* responses waiting to be written.
 const OUTGOING: usize = 512;

@@ -163,7 +163,7 @@ pub(crate) async fn accept(shared: &Shared, from: Slot, stream: RecvStream) -> R
     match reader.value::<Preamble>().await {
         Ok(Some(given)) if given == expected => Ok(reader),
         Ok(Some(given)) => {
-            tracing::warn!(peer = %from, ?given, ?expected, "peer's stream preamble has the wrong version, network or slot");
+            tracing::warn!(peer = %from, ?given, ?expected, "peer sent the wrong version, network or slot");
             Err(Some(CloseCode::Protocol))
         }
         Ok(None) => Err(Some(CloseCode::Protocol)),

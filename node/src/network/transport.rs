@@ -31,7 +31,7 @@ const INITIAL_RTT: Duration = Duration::from_millis(20);
 const INITIAL_WINDOW: u64 = 64 * 1024;
 /// Upper bound for path MTU discovery, in bytes. On a path with a smaller MTU, only the probes are lost.
 ///
-/// quinn passes up to [`PACKETS_AT_ONCE`] packets to the kernel as one segmented datagram (GSO). The kernel rejects a
+/// quinn passes up to [`MAX_GSO_SEGMENTS`] packets to the kernel as one segmented datagram (GSO). The kernel rejects a
 /// datagram above the UDP size limit, and quinn mistakes that for an oversized probe and drops it silently. With jumbo
 /// packets of 8,900 bytes, a burst could therefore stall a connection for seconds.
 const LARGEST_PACKET: u16 = 6_500;

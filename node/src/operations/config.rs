@@ -43,8 +43,8 @@ impl Operations {
         match reached {
             Some(listen) if self.tls.is_none() && !self.tokens.is_empty() => Err(format!(
                 "operations.tokens: {listen} is reachable from other machines, and without TLS the tokens \
-                     would be sent in clear text; configure a certificate in [operations.tls], or remove the \
-                     tokens"
+                 would be sent in clear text; configure a certificate in [operations.tls], or remove the \
+                 tokens"
             )),
             _ => Ok(()),
         }

@@ -1,9 +1,9 @@
 //! Liveness and readiness checks, for the admin server and the systemd watchdog.
 //!
 //! A node is *alive* if its event loop is making progress; if not, it needs a restart. It is *ready* if it can serve
-//! clients. A starting node is alive but not ready. Readiness measures lag with a linearizable read: within [`LAG`],
-//! the node must execute everything that the leader had committed at the time of the check. The result is cached for
-//! `READINESS_CACHE_TTL`, so frequent probes do not load the leader.
+//! clients. A starting node is alive but not ready. Readiness measures lag with a linearizable read: within
+//! [`MAX_READY_LAG`], the node must execute everything that the leader had committed at the time of the check. The
+//! result is cached for `READINESS_CACHE_TTL`, so frequent probes do not load the leader.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -177,7 +177,7 @@ fn standing(status: &NodeStatus) -> Result<(), Failing> {
     Ok(())
 }
 
-/// Checks that the node executes up to the leader's current commit height within [`LAG`].
+/// Checks that the node executes up to the leader's current commit height within [`MAX_READY_LAG`].
 async fn keeps_up(events: &Sender<RunEvent>) -> Result<(), Failing> {
     let (answer, answered) = oneshot::channel();
     if events.try_send(RunEvent::Read(answer)).is_err() {

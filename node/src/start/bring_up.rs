@@ -5,7 +5,7 @@
 //! next start resumes the download. No single peer can stall the sync for long or fill the disk. If state sync fails,
 //! the node starts with its own store and catches up by replication.
 //!
-//! The ledger crate verifies the downloaded data, and [`Suppliers`] chooses the peer to download from.
+//! The ledger crate verifies the downloaded data, and [`SyncPeers`] chooses the peer to download from.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;

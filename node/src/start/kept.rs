@@ -104,8 +104,8 @@ impl Kept {
             tracing::warn!(
                 starts,
                 "there was no {WATERMARK_FILE} file although the store has been used; creating one. Only \
-                     other nodes can tell whether the store has lost writes. (Versions before 0.2 had no such \
-                     file.)"
+                 other nodes can tell whether the store has lost writes. (Versions before 0.2 had no such \
+                 file.)"
             );
         }
         let lost = None;
@@ -148,7 +148,7 @@ impl Kept {
         tracing::error!(%tip, promised = %noted.accepted, promised_term = %noted.vote, term = %vote.term, missing,
             starts, promised_starts = noted.start,
             "the store has lost acknowledged writes; the node will recover them from peers, and will not \
-                 vote until it has caught up");
+             vote until it has caught up");
         Ok(())
     }
 }

@@ -83,7 +83,7 @@ pub(super) async fn find(prepared: &Prepared, store: &Store) -> Result<Place, St
         if !std::mem::replace(&mut said, true) {
             tracing::warn!(incarnation = %prepared.incarnation,
                 "no reachable peer knows this node; waiting for it to be added. Run `quipu node add` with \
-                     its public file");
+                 its public file");
         }
         tokio::time::sleep(ASK_AGAIN).await;
     }

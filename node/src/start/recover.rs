@@ -51,7 +51,7 @@ pub enum RecoverError {
     /// A quorum is reachable, so no recovery is needed.
     #[error(
         "the quorum is not lost: {answering} of {voters} voters are available, including this node. Nothing \
-             was changed. Start this node, and the network will continue without losing data"
+         was changed. Start this node, and the network will continue without losing data"
     )]
     Quorum {
         /// The number of voters that responded, including this node if it is a voter.
@@ -62,8 +62,8 @@ pub enum RecoverError {
     /// A node to be kept has committed blocks above this node's tip, and a node never discards committed blocks.
     #[error(
         "{name} has committed block {committed}, but this node ends with block {tip}: recover from {name} \
-             instead. To discard the blocks that only {name} has, omit --keep {name} and replace that node \
-             later"
+         instead. To discard the blocks that only {name} has, omit --keep {name} and replace that node \
+         later"
     )]
     Behind {
         /// The name of the other node.
@@ -76,8 +76,8 @@ pub enum RecoverError {
     /// The store is an old copy from before an earlier forced recovery.
     #[error(
         "the network was recovered once already: this node stored block {} afterwards, but this copy of the \
-             store lacks it. Nothing was changed. Restore a copy of the directory that has it. To discard \
-             everything written since that recovery, get the organisations' approval and remove {}",
+         store lacks it. Nothing was changed. Restore a copy of the directory that has it. To discard \
+         everything written since that recovery, get the organisations' approval and remove {}",
         last.height,
         watermark.display()
     )]

@@ -1,8 +1,8 @@
 //! Loading the state of the replica and the Raft engine from storage.
 //!
 //! Blocks above the commit height are validated again. A corrupt block above the executed height ends the chain
-//! ([`Restart::cut`]); one at or below it is repaired later. Storage is accessed through [`Stored`], which the store
-//! and the simulator's disk both implement.
+//! ([`StartupState::cut`]); one at or below it is repaired later. Storage is accessed through [`StartupStorage`], which
+//! the store and the simulator's disk both implement.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -217,7 +217,7 @@ fn blocks_above<S: Stored>(stored: &S, base: &Arc<ChainTip>) -> Result<(Vec<Chai
             Err(error) if S::may_pass(&error) => {
                 return Err(format!(
                     "{error}. Nothing was changed: start the node again, and if the error persists, check \
-                         the disk, the file permissions and the limit on open files"
+                     the disk, the file permissions and the limit on open files"
                 ));
             }
             Ok(None) | Err(_) => return Ok((blocks, Some(height))),
