@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Endpoint;
 
-/// A node as it is written down by hand. It is asked who takes part now; nothing else is believed of it.
+/// A node's key and address from `contacts`, written as `KEY@host:port`. It is used only to reach that node and to ask
+/// it for the current membership; listing it grants it no rights.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Contact {
@@ -15,7 +16,7 @@ pub struct Contact {
 }
 
 impl Contact {
-    /// As clients reach it.
+    /// The endpoint that a client dials. Its slot is a placeholder, and its name is the address.
     #[must_use]
     pub fn endpoint(&self) -> Endpoint {
         Endpoint {
@@ -31,7 +32,11 @@ impl TryFrom<String> for Contact {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let wrong = || format!("'{text}' is no contact: write KEY@host:port, the key as `quipu node list` shows it");
+        let wrong = || {
+            format!(
+                "'{text}' is not a valid contact: expected KEY@host:port, with the key as shown by `quipu node list`"
+            )
+        };
         let (key, address) = text.split_once('@').ok_or_else(wrong)?;
         let key = key.parse().map_err(|_| wrong())?;
         let address = address.to_owned();

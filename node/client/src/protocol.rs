@@ -496,32 +496,32 @@ pub enum CloseCode {
     Full = 5,
 }
 
-/// How far a backup is.
+/// The progress or outcome of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupState {
-    /// It is being made.
+    /// The backup is in progress.
     Running {
-        /// Bytes of it that have been read again and described.
+        /// Bytes read back and hashed for the manifest so far.
         done: u64,
-        /// Bytes that it has, once that is known.
+        /// Total size of the backup in bytes; 0 until it is known.
         total: u64,
     },
-    /// It is there.
+    /// The backup is complete.
     Made {
-        /// Its folder, on the node's machine.
+        /// The backup's directory, on the node's machine.
         dir: String,
-        /// The last block in it.
+        /// The last block in the backup.
         tip: BlockId,
-        /// The last height executed in it.
+        /// The height of the state in the backup.
         executed: Height,
-        /// The height of the newest certificate in it; 0 for none.
+        /// The height of the newest certificate in the backup; 0 if it has none.
         certified: Height,
-        /// Its files.
+        /// The number of files.
         files: u64,
-        /// Their bytes.
+        /// The total size of the files, in bytes.
         bytes: u64,
     },
-    /// There is none, and why.
+    /// The backup was not created, for the given reason.
     Failed(String),
 }
 

@@ -144,16 +144,16 @@ pub enum PeerFrame {
     },
 }
 
-/// The bytes of a frame between nodes, without its length.
+/// Encodes a peer frame, without the length prefix.
 #[must_use]
 pub fn encode_frame(frame: &PeerFrame) -> Bytes {
     codec::encode(frame).into()
 }
 
-/// Reads a frame between nodes from its bytes, strictly.
+/// Decodes a peer frame, without the length prefix.
 ///
 /// # Errors
-/// [`DecodeError`] where it is too long, malformed or not canonical.
+/// A [`DecodeError`] if the input is too long, malformed or not canonical.
 pub fn decode_frame(bytes: &[u8]) -> Result<PeerFrame, DecodeError> {
     codec::decode(bytes, MAX_PEER_FRAME_BYTES)
 }
