@@ -1,8 +1,14 @@
-//! Keeps what clients and nodes say to each other, over ALPN `quipu-client/1`; `/2` adds [`ExtendedCall`].
+//! The wire protocol between clients and nodes, over QUIC with ALPN `quipu-client/1`. Version 2 adds
+//! [`ExtendedRequestBody`].
 //!
-//! One bidirectional stream a connection carries frames both ways: 4 bytes big-endian length, then postcard of
-//! [`Request`] or [`Response`], strict. Answers come in any order and carry the request's number.
-//! Invariants: enums grow only at the end; a frame is never longer than its cap; a call is safe to send twice.
+//! Each connection has one bidirectional stream of frames. A frame is a 4-byte big-endian length followed by a
+//! [`Request`] or a [`Response`] in postcard encoding, which is decoded strictly. Responses arrive in any order and
+//! carry the number of their request.
+//!
+//! Invariants:
+//! - Enum variants are only appended, because their index is their encoding.
+//! - No frame exceeds [`MAX_REQUEST_BYTES`] or [`MAX_RESPONSE_BYTES`].
+//! - Every request is safe to send twice.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, Term, TimeMs, TransactionId};
@@ -27,175 +33,179 @@ use crate::usage::Usage;
 
 /// ALPN of client connections; its number is the version of this protocol.
 pub const CLIENT_ALPN: &[u8] = b"quipu-client/1";
-/// Longest frame from a client, bytes.
+/// Maximum length of a request frame, in bytes.
 pub const MAX_REQUEST_BYTES: usize = 512 * 1024;
-/// Longest frame to a client, bytes.
+/// Maximum length of a response frame, in bytes.
 pub const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
-/// Most requests of one connection that may wait at a node; further ones are answered *busy*.
+/// Maximum number of pending requests on one connection. A node responds to further ones with *busy*.
 pub const MAX_WAITING_REQUESTS: usize = 4096;
-/// Version of [`Measures`]; where a field or a stage changes its meaning, it grows.
+/// Version of [`NodeMetrics`]. It is incremented when a field or a stage changes its meaning.
 pub const MEASURES_VERSION: u16 = 2;
-/// Most entries in one page of a scan or a history.
+/// Maximum number of entries in one page of a scan or a history.
 pub const MAX_PAGE_ENTRIES: u32 = 1000;
-/// As the id in [`Call::Prove`], asks for an encoded `Certification` of the newest certified block, not for a receipt.
+/// A reserved id for [`RequestBody::Prove`]. It requests an encoded proof of the newest certified block and its
+/// membership, instead of a receipt.
 pub const MEMBERSHIP_PROOF: TransactionId = TransactionId(Hash::from_bytes(*b"quipu membership proof, format 1"));
 
-/// A call with its number.
+/// A request frame.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// Chosen by the client, unique among the calls that wait on this connection.
+    /// Chosen by the client. It must be unique among the pending requests of the connection.
     pub number: u64,
-    /// What is wanted.
+    /// The operation to perform.
     pub call: Call,
 }
 
-/// An answer with its call's number.
+/// A response frame.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
-    /// From the request.
+    /// The number of the request that this responds to.
     pub number: u64,
-    /// What came of it.
+    /// The result of the request.
     pub answer: Answer,
 }
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consistency {
-    /// Sees every write that was acknowledged before the read began. Needs a leader.
+    /// The read sees every write that was acknowledged before it began. This needs a leader.
     #[default]
     Linearizable,
-    /// What this node has executed; may be old.
+    /// The read sees what the responding node has executed, which may be stale.
     Local,
 }
 
-/// What a client can ask.
+/// The operations that a client can request. Any of them can get [`ResponseBody::Unavailable`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {
-    /// Order and execute a signed transaction; answered with [`Answer::Executed`] when this node has executed it.
+    /// Submits a signed transaction. The response is [`ResponseBody::Executed`] once this node has executed it, or
+    /// [`ResponseBody::Rejected`] or [`ResponseBody::Pending`].
     Submit {
-        /// Body and signature.
+        /// The encoded transaction: its body and its signature.
         #[serde(with = "serde_bytes")]
         transaction: Vec<u8>,
     },
-    /// What became of a transaction?
+    /// Looks up the outcome of a transaction. A negative response is linearizable.
     Lookup {
-        /// Which.
+        /// The id of the transaction.
         id: TransactionId,
-        /// Its expiry, where the asker has the signed transaction: only then *never* can be answered.
+        /// The transaction's expiry, if the client knows it. The node needs it to respond with [`ResponseBody::Never`].
         expires_at: Option<TimeMs>,
     },
-    /// The value of a key.
+    /// Reads the value of a key.
     Get {
-        /// Where.
+        /// The namespace of the key.
         namespace: Namespace,
-        /// Which.
+        /// The key to read.
         #[serde(with = "serde_bytes")]
         key: Vec<u8>,
-        /// As it was after this block; now where none is given.
+        /// Reads the state as it was after this block, instead of the latest state.
         at: Option<Height>,
-        /// How fresh.
+        /// The consistency level.
         consistency: Consistency,
     },
-    /// The keys with a prefix, in order.
+    /// Reads one page of the keys with a prefix and their values, in key order.
     Scan {
-        /// Where.
+        /// The namespace to scan.
         namespace: Namespace,
-        /// What they begin with; all where empty.
+        /// The key prefix. An empty prefix matches every key.
         #[serde(with = "serde_bytes")]
         prefix: Vec<u8>,
-        /// Only keys after this one.
+        /// Returns only keys after this one. Pass the `next` of the previous page.
         after: Option<serde_bytes::ByteBuf>,
-        /// As they were after this block; now where none is given.
+        /// Reads the state as it was after this block, instead of the latest state.
         at: Option<Height>,
-        /// At most so many.
+        /// The maximum number of entries. The node clamps it to between 1 and [`MAX_PAGE_ENTRIES`].
         limit: u32,
-        /// How fresh.
+        /// The consistency level.
         consistency: Consistency,
     },
-    /// The versions of a key, oldest first.
+    /// Reads one page of the versions of a key, oldest first.
     History {
-        /// Where.
+        /// The namespace of the key.
         namespace: Namespace,
-        /// Which.
+        /// The key whose versions to list.
         #[serde(with = "serde_bytes")]
         key: Vec<u8>,
-        /// Only versions after this one.
+        /// Returns only versions after this one. Pass the `next` of the previous page.
         after: Option<Version>,
-        /// At most so many.
+        /// The maximum number of versions. The node clamps it to between 1 and [`MAX_PAGE_ENTRIES`].
         limit: u32,
-        /// How fresh.
+        /// The consistency level.
         consistency: Consistency,
     },
-    /// An executed block: the one of this height, or the last.
+    /// Reads an executed block and the outcomes of its transactions.
     Block {
-        /// Which.
+        /// The height of the block, or `None` for the last one that the node has executed.
         height: Option<Height>,
     },
-    /// Answered with the last block once this node has executed something after `after`, or after a while as it is.
+    /// Long poll for a new block. The node responds with its last executed block once that is above `after`, or after 5
+    /// seconds regardless.
     Await {
-        /// What the asker has seen.
+        /// The last height that the client has seen.
         after: Height,
     },
-    /// Where this node stands.
+    /// Reads the node's [`NodeStatus`].
     Status,
-    /// What this process has used, and how long each stage took.
+    /// Reads the node's resource usage and the latency of each pipeline stage.
     Measures,
-    /// Answered with [`Answer::Certified`] once this node knows a certificate of `height` or a later block, or after a
-    /// while as it is.
+    /// Long poll for a certificate. The node responds with [`ResponseBody::Certified`] once it has a certificate for
+    /// `height` or a later block, or after 5 seconds regardless.
     AwaitCertified {
-        /// The block that shall be certified.
+        /// The height to wait for.
         height: Height,
     },
-    /// Change the membership as these administrators ask: `quipu_ledger::membership::SignedRequest`, encoded. Answered
-    /// by the leader, once it has begun; other nodes say that they do not lead.
+    /// Starts a membership change. The leader responds once the change has begun. Other nodes respond with
+    /// [`Unavailable::NotLeader`].
     Change {
-        /// What they ask for, and their signatures.
+        /// An encoded `quipu_ledger::membership::SignedRequest`: the change and the administrators' signatures.
         #[serde(with = "serde_bytes")]
         request: Vec<u8>,
     },
-    /// The membership block in force, as it was committed when the call came in or later.
+    /// Reads the block that holds the current membership. The read is linearizable.
     Membership,
-    /// Hand leadership over, to this node or to any. For administrators only; answered by the leader.
+    /// Asks the leader to transfer leadership. Only an organisation's administrator may send this.
     Transfer {
-        /// To whom.
+        /// The voter that should become leader, or `None` for any.
         to: Option<Slot>,
     },
-    /// Makes a backup where the node's configuration says. Answered with [`Answer::Backup`] when it is made or has
-    /// failed, or after a while as it is. Only the administrator of the organisation that runs the node may ask.
+    /// Creates a backup in the directory that the node's configuration names. The node responds with
+    /// [`ResponseBody::Backup`] when the backup has finished or failed, or after a few seconds with its current state.
+    /// Only the administrator of the organisation that runs the node may send this.
     Backup {
-        /// Drawn by whoever asks: the same one means the same backup, however often it comes.
+        /// A random idempotency key, chosen by the client. Requests with the same id refer to the same backup.
         id: [u8; 16],
     },
-    /// What a node wants that did not see the whole chain. Only nodes of the network may ask, but for headers.
+    /// Requests data for state sync or backfill. Only nodes of the network may send this, except for headers.
     Supply(SupplyCall),
-    /// What proves offline that a transaction stands in the chain, and what came of it. Answered with
-    /// [`Answer::Proof`], [`Answer::NotCertified`] or [`Answer::NotFound`].
+    /// Requests a receipt, which proves offline that a transaction is in the chain and what its outcome was. The
+    /// response is [`ResponseBody::Proof`], [`ResponseBody::NotCertified`] or [`ResponseBody::NotFound`].
     Prove {
-        /// Which.
+        /// The id of the transaction, or [`MEMBERSHIP_PROOF`].
         id: TransactionId,
-        /// By the newest certificate, not by the first one that can.
+        /// Uses the newest certificate instead of the first one that covers the transaction.
         newest: bool,
-        /// For a reader who trusts the block at this height.
+        /// Starts the proof from the block at this height, which the verifier already trusts, instead of the genesis.
         since: Option<Height>,
     },
-    /// What proves offline what the state has to say to a question. Answered with [`Answer::StateProof`], or with
-    /// [`Answer::NotCertified`], or with [`Answer::NotFound`] where the height is not executed here yet.
+    /// Requests an offline proof for a key or a key range. The response is [`ResponseBody::StateProof`],
+    /// [`ResponseBody::NotCertified`], or [`ResponseBody::NotFound`] if the node has not executed the height yet.
     ProveState {
-        /// What is asked.
+        /// The key or range to prove.
         question: Question,
-        /// As it was after this block; now where none is given.
+        /// Proves the state as it was after this block, instead of the latest state.
         at: Option<Height>,
-        /// For a reader who trusts the block at this height.
+        /// Starts the proof from the block at this height, which the verifier already trusts, instead of the genesis.
         since: Option<Height>,
-        /// At most so many keys.
+        /// The maximum number of keys. The node clamps it to between 1 and [`MAX_PAGE_ENTRIES`].
         limit: u32,
-        /// How fresh.
+        /// The consistency level.
         consistency: Consistency,
     },
 }
 
 impl Call {
-    /// Whether it may wait long for something to happen.
+    /// Whether this is a long poll, to which the node may respond only after several seconds.
     #[must_use]
     pub const fn waits(&self) -> bool {
         matches!(
@@ -205,127 +215,131 @@ impl Call {
     }
 }
 
-/// What came of a call.
+/// The result of a request. Each variant names the requests that it responds to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// To `Submit`, and to `Lookup` of one that was executed.
+    /// Response to `Submit` and `Lookup`: the transaction is committed and executed. Its outcome may be a failure.
     Executed(Receipt),
-    /// To `Submit`: refused here, it is in no block through this call.
+    /// Response to `Submit`: the node rejected the transaction. This request has not put it into any block.
     Rejected(Rejection),
-    /// To `Submit`: accepted, but its fate is not known here yet. Look it up, or send it again.
+    /// Response to `Submit`: the node accepted the transaction, but does not know its outcome yet. Look it up, or
+    /// submit it again.
     Pending,
-    /// To `Lookup`: in no executed block, and may still come.
+    /// Response to `Lookup`: the transaction is in no executed block, but has not expired and may still be executed.
     Possible {
-        /// Time of the last executed block.
+        /// The time of the last executed block.
         time: TimeMs,
-        /// Its height.
+        /// The height of the last executed block.
         height: Height,
     },
-    /// To `Lookup`: an executed block has reached its expiry and it is in none: it never will be.
+    /// Response to `Lookup`: the transaction is in no block and the chain's time has reached its expiry, so it will
+    /// never be executed.
     Never {
-        /// The last executed block.
+        /// The height of the last executed block.
         height: Height,
     },
-    /// To `Lookup` without an expiry, to `Prove`, `ProveState` and `Scan`: in no executed block.
+    /// Response to `Prove`, and to `Lookup` without an expiry: the transaction is in no executed block. Response to
+    /// `ProveState` and `Scan`: the node has not executed the requested height.
     NotFound {
-        /// The last executed block.
+        /// The height of the last executed block.
         height: Height,
     },
-    /// To `Get`.
+    /// Response to `Get`.
     Value {
-        /// None where there is none.
+        /// The entry, or `None` if the key has no value.
         entry: Option<Entry>,
-        /// The state that was read.
+        /// The state was read as it was after this block.
         height: Height,
     },
-    /// To `Scan`.
+    /// Response to `Scan`.
     Entries {
-        /// In order of keys.
+        /// The entries, in the order of the scan.
         entries: Vec<Entry>,
-        /// Where to go on, if there is more.
+        /// The `after` for the next page, or `None` on the last page.
         next: Option<serde_bytes::ByteBuf>,
-        /// The state that was read.
+        /// The state was read as it was after this block.
         height: Height,
     },
-    /// To `History`.
+    /// Response to `History`.
     Versions {
-        /// Oldest first.
+        /// The versions, oldest first.
         versions: Vec<VersionEntry>,
-        /// Where to go on, if there is more.
+        /// The `after` for the next page, or `None` on the last page.
         next: Option<Version>,
-        /// The state that was read.
+        /// The height of the last executed block.
         height: Height,
     },
-    /// To `Block`, `Membership` and `Await`: the block as it travels; none where it is not executed here.
+    /// Response to `Block`, `Membership` and `Await`.
     Block {
-        /// `ledger::block::Block::encode`.
+        /// The encoded `quipu_ledger::block::Block`, or `None` if the node has not executed it.
         block: Option<serde_bytes::ByteBuf>,
-        /// Results of its transactions.
+        /// The outcomes of the block's transactions, in order.
         outcomes: Vec<Outcome>,
-        /// The last executed block.
+        /// The height of the last executed block.
         height: Height,
     },
-    /// To `Status`.
+    /// Response to `Status`.
     Status(Box<NodeStatus>),
-    /// To any call: cannot be answered now.
+    /// Response to any request: this node cannot serve it.
     Unavailable(Unavailable),
-    /// To `Measures`.
+    /// Response to `Measures`.
     Measures(Box<Measures>),
-    /// To `AwaitCertified`: everything up to this block is certified.
+    /// Response to `AwaitCertified`.
     Certified {
-        /// Its height.
+        /// Every block up to this height is certified. It is below the requested height if the wait timed out.
         height: Height,
     },
-    /// To `Change`: it has begun in this block, and holds once a later membership block stands in the chain.
+    /// Response to `Change`: the change has begun. It takes effect once a later membership block is in the chain.
     Changing {
-        /// The block's height.
+        /// The height of the block in which the change began.
         begun: Height,
     },
-    /// To `Change`: nothing was changed.
+    /// Response to `Change`: the leader rejected the change, and nothing was changed.
     Refused(ChangeRefusal),
-    /// To `Transfer`: the leader tries.
+    /// Response to `Transfer`: the leader is attempting the transfer, which can still fail.
     Transferring,
-    /// To `Backup`.
+    /// Response to `Backup`.
     Backup(BackupState),
-    /// To `Supply`.
+    /// Response to `Supply`.
     Supply(Supply),
-    /// To `Prove`.
+    /// Response to `Prove`.
     Proof {
-        /// `ledger::receipt::Receipt::encode`.
+        /// The encoded `quipu_ledger::receipt::Receipt`, or the proof for [`MEMBERSHIP_PROOF`]. The client must verify
+        /// it.
         receipt: serde_bytes::ByteBuf,
     },
-    /// To `Prove` and `ProveState`: no certificate covers yet what it would have to. Ask again.
+    /// Response to `Prove` and `ProveState`: the certificate that the proof needs does not exist yet. Retry shortly.
     NotCertified,
-    /// To `ProveState`.
+    /// Response to `ProveState`.
     StateProof {
-        /// `ledger::proof::StateProof::encode`.
+        /// The encoded `quipu_ledger::proof::StateProof`. The client must verify it.
         proof: serde_bytes::ByteBuf,
     },
 }
 
-/// Where a transaction stands and what came of it.
+/// The position and outcome of an executed transaction, as a node reports them. Unlike a receipt, this proves nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
-    /// Which.
+    /// The id of the transaction.
     pub id: TransactionId,
-    /// First position in the chain.
+    /// The height and position at which the transaction first appears in the chain.
     pub version: Version,
-    /// What came of it.
+    /// Whether the transaction was applied, or why it failed.
     pub outcome: Outcome,
-    /// The block that holds it.
+    /// The hash of the block that contains the transaction.
     pub block: Hash,
 }
 
-/// A value of the world state.
+/// A key of the world state with its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Which.
+    /// The key, without its namespace.
     #[serde(with = "serde_bytes")]
     pub key: Vec<u8>,
-    /// What.
+    /// The value of the key.
     #[serde(with = "serde_bytes")]
     pub value: Vec<u8>,
-    /// Written by.
+    /// The height and position of the transaction that wrote the value.
     pub version: Version,
 }
 
@@ -336,93 +350,93 @@ impl From<state::Entry> for Entry {
     }
 }
 
-/// A version of a value.
+/// One version in the history of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionEntry {
-    /// The transaction's position.
+    /// The height and position of the transaction that wrote this version.
     pub version: Version,
-    /// The transaction.
+    /// The id of that transaction.
     pub id: TransactionId,
-    /// None where it deleted the key.
+    /// The value, or `None` if the transaction deleted the key.
     pub value: Option<serde_bytes::ByteBuf>,
 }
 
-/// Where a node stands.
+/// The status of a node, as the node itself reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// The network.
+    /// The id of the node's network.
     pub network: NetworkId,
-    /// Which node.
+    /// The node's slot.
     pub slot: Slot,
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Its role, as operators say it: `leader`, `follower`, `candidate`, `learner`, `waiting`, `recovering`.
+    /// The node's role: `leader`, `follower`, `candidate`, `learner`, `waiting` or `recovering`.
     pub role: String,
-    /// Its term.
+    /// The node's current Raft term.
     pub term: Term,
-    /// Whom it believes to lead.
+    /// The current leader, if the node knows one.
     pub leader: Option<Slot>,
-    /// Its last block.
+    /// The last block in the node's log, which may be uncommitted.
     pub tip: BlockId,
-    /// The last block that it knows to be committed.
+    /// The height of the last block that the node knows to be committed.
     pub commit: Height,
-    /// The last block that it has executed, and the quadruple there.
+    /// The height of the last executed block, and the execution commitment at that height.
     pub executed: Executed,
-    /// Transactions that wait for a block.
+    /// The number of transactions that are waiting for a block.
     pub waiting: u64,
-    /// Version of the program.
+    /// The version of the node's software.
     pub version: String,
-    /// How its disk is.
+    /// Free space and corruption counters.
     pub disk: DiskStatus,
-    /// How its clock is.
+    /// The node's clock skew.
     pub clock: ClockStatus,
-    /// The last block of which it has a certificate; 0 for none, which block 0 does not need.
+    /// The height of the last block for which the node has a certificate, or 0 if it has none. Block 0 needs none.
     pub certified: Height,
-    /// What it still fetches that happened before it came, or while it was away. None where it has everything.
+    /// The progress of state sync or backfill, or `None` if neither is running.
     pub arriving: Option<Arriving>,
-    /// Who has lied, as it can prove to others.
+    /// The nodes against which this node holds evidence of misbehaviour.
     pub accused: Vec<Accused>,
 }
 
-/// A node that has lied, and where the evidence is.
+/// A node that has provably misbehaved, and the location of the evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Accused {
-    /// Which node.
+    /// The slot of the misbehaving node.
     pub slot: Slot,
-    /// Its name and what it did, in words.
+    /// The name of that node and a description of what it did.
     pub lie: String,
-    /// The file of evidence, on the machine of the node that says so.
+    /// The path of the evidence file on the reporting node's machine.
     pub file: String,
 }
 
-/// How far a node is with what it did not see itself.
+/// The progress of a node's state sync or backfill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arriving {
-    /// What is fetched.
+    /// The current phase.
     pub step: ArrivalStep,
-    /// How much of it is here.
+    /// The amount of work done in this phase.
     pub done: u64,
-    /// How much there is.
+    /// The total amount of work in this phase, in the same unit as `done`.
     pub total: u64,
 }
 
-/// What a node fetches, in this order.
+/// The phases of state sync, in the order in which they run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArrivalStep {
-    /// The state of the network, in chunks.
+    /// Downloading the chunks of a state snapshot.
     State,
-    /// The headers of the whole chain.
+    /// Downloading the headers of the whole chain.
     Headers,
-    /// The blocks that it cannot begin without.
+    /// Downloading the blocks that the node needs before it can start.
     Blocks,
-    /// It executes what follows on the state, and compares.
+    /// Executing the blocks after the snapshot and comparing the results.
     Execution,
-    /// It takes part already, and fetches the blocks before.
+    /// Backfilling older blocks. The node is already active.
     History,
 }
 
 impl ArrivalStep {
-    /// As operators read it.
+    /// The name of the phase, as shown to operators.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -435,64 +449,64 @@ impl ArrivalStep {
     }
 }
 
-/// How a node's clock stands beside those of the voters that it reaches.
+/// The skew of a node's clock against the voters that it can reach.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockStatus {
-    /// How far it is ahead of their median, its own among them, in ms; negative where it is behind.
+    /// Milliseconds by which the clock is ahead of the median of those clocks and its own; negative if it is behind.
     pub ahead_ms: i64,
-    /// Whether that is too far: the node does not stand for election.
+    /// Whether the skew is too large. If so, the node does not campaign.
     pub wrong: bool,
 }
 
-/// How a node's disk is, and what was found on it since the start.
+/// A node's free disk space, and the corruption that it has found since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskStatus {
-    /// Bytes that are free for the store.
+    /// Free bytes on the store's file system.
     pub free: u64,
-    /// Below so many the node takes no blocks.
+    /// The node stops accepting blocks when it has fewer free bytes than this.
     pub floor: u64,
-    /// Whether it takes none now.
+    /// Whether the node has stopped accepting blocks for lack of space.
     pub full: bool,
-    /// What the store has lost at its end, as far as the watermark beside it says: the last block that was durable.
-    /// None where nothing was lost, or it came back.
+    /// If the store has lost its newest blocks: the last block that was durable according to the watermark file. `None`
+    /// if nothing was lost, or once the blocks have been recovered.
     pub lost: Option<BlockId>,
-    /// Blocks that were found damaged.
+    /// The number of corrupt blocks found.
     pub damaged: u64,
-    /// Blocks that were written back.
+    /// The number of corrupt blocks repaired.
     pub repaired: u64,
-    /// Blocks that the scrubber has read.
+    /// The number of blocks that the scrubber has read.
     pub scrubbed: u64,
-    /// When the scrubber's last whole pass over the chain ended.
+    /// When the scrubber last completed a pass over the whole chain.
     pub passed: Option<TimeMs>,
 }
 
-/// What a node has measured of itself since its process began. Everything only grows, but for the memory it holds.
+/// A node's resource usage and latencies since its process started. All values are cumulative, except memory in use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measures {
-    /// Of these fields and of the stages' meaning: [`MEASURES_VERSION`].
+    /// The version of these fields and of the stages' meaning: [`NODE_METRICS_VERSION`].
     pub version: u16,
-    /// Which node.
+    /// The node's slot.
     pub slot: Slot,
-    /// The node's clock when it was read.
+    /// The node's wall-clock time when it took the sample.
     pub now: TimeMs,
-    /// What its process has used.
+    /// The CPU, memory and I/O usage of the node's process.
     pub usage: Usage,
-    /// In the order in which a transaction meets them; [`crate::stages::Stages`] says what each is.
+    /// The latencies of each pipeline stage, in the order in which a transaction passes through them.
     pub stages: Capped<StageRead, MAX_STAGES>,
 }
 
-/// Codes with which a node closes a connection.
+/// The QUIC application error codes with which a node closes a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum CloseCode {
-    /// The node stops.
+    /// The node is shutting down.
     Stopping = 1,
-    /// The key is in no membership that this node knows.
+    /// The peer's key is not in any membership that the node knows.
     Stranger = 2,
-    /// What came was not the protocol.
+    /// The peer violated the protocol.
     Protocol = 3,
-    /// A newer connection of the same peer took its place.
+    /// A newer connection from the same peer has replaced this one.
     Replaced = 4,
-    /// Too many connections.
+    /// The node has too many connections.
     Full = 5,
 }

@@ -1,7 +1,7 @@
-//! Keeps the answers to clients' calls: submissions go to admission, reads to the store, once they are confirmed.
+//! Request handling for QUIC clients and the HTTP API. Submissions go to the ingress queue, and reads go to the store.
 //!
-//! Invariant: a linearizable read is served from a state that was confirmed after the call came in. Nothing here
-//! writes. Leaves scans to `scans`, and what is proven to outsiders to `proofs`.
+//! Invariant: a linearizable read is served from a state that the leader confirmed after the request arrived. This
+//! service never writes to the store.
 
 mod proofs;
 mod scans;
@@ -45,30 +45,30 @@ use crate::stages::Stages;
 use crate::status::SharedStatus;
 use crate::usage::Usage;
 
-/// Longest that a call which [waits](Call::waits) does so.
+/// Maximum duration of a [long poll](RequestBody::waits).
 pub(crate) const AWAIT_WAIT: Duration = Duration::from_secs(5);
-/// Most bytes of values in one page.
+/// Maximum bytes of values in one page.
 const MAX_PAGE_BYTES: usize = MAX_RESPONSE_BYTES / 2;
 
-/// Serves the calls of clients.
+/// Serves client requests.
 pub struct ClientService {
-    /// The executed state.
+    /// The store that reads are served from.
     pub store: Store,
-    /// To admission.
+    /// The ingress queue for submitted transactions.
     pub door: Door,
-    /// To the run loop.
+    /// The channel to the event loop.
     pub events: Sender<RunEvent>,
-    /// Who takes part.
+    /// The current membership.
     pub members: Members,
-    /// What is known of the replica.
+    /// The status that the event loop publishes.
     pub status: Arc<SharedStatus>,
-    /// Whom damaged blocks are told to.
+    /// Receives reports of corrupt blocks.
     pub damages: Damages,
-    /// Where times are counted.
+    /// Latency histograms of the pipeline stages.
     pub stages: Arc<Stages>,
-    /// Who makes backups.
+    /// Serves backup requests.
     pub backups: Backups,
-    /// Who offers state images.
+    /// Serves state snapshots.
     pub images: Images,
 }
 
@@ -98,7 +98,8 @@ impl CallHandler for ClientService {
 }
 
 impl ClientService {
-    /// Takes a transaction that came over HTTP: whoever brings it has shown no key, so its address stands for it.
+    /// Submits a transaction that arrived over HTTP. An HTTP client has no key, so its IP address identifies it for
+    /// quotas.
     pub(crate) fn submit_from(&self, address: IpAddr, transaction: Vec<u8>, reply: Reply) {
         match (self.takes_none(), self.own_key()) {
             (None, Some(own)) => self.door.offer_from(address, own, transaction, reply),
@@ -108,14 +109,14 @@ impl ClientService {
         }
     }
 
-    /// Why this node takes no transactions.
+    /// Why this node cannot accept transactions now, if it cannot.
     fn takes_none(&self) -> Option<Unavailable> {
-        // What is ordered elsewhere this node would not see, so it could not answer.
+        // With a full disk, this node would not receive the block with the transaction, so it could not respond.
         let full = self.status.disk_full().map(|node| Unavailable::DiskFull { node });
         full.or_else(|| self.no_member())
     }
 
-    /// Answers a call for which it does not matter who asks.
+    /// Serves a request that does not depend on the caller's identity.
     pub(crate) async fn answer(&self, call: Call) -> Answer {
         if !matches!(call, Call::Status | Call::Measures)
             && let Some(unavailable) = self.no_member()
@@ -124,7 +125,7 @@ impl ClientService {
         }
         match call {
             Call::Submit { .. } | Call::Backup { .. } | Call::Transfer { .. } | Call::Supply(_) => {
-                Answer::Unavailable(Unavailable::Invalid("it is taken elsewhere".to_owned()))
+                Answer::Unavailable(Unavailable::Invalid("this request type is not supported on this path".to_owned()))
             }
             Call::Lookup { id, expires_at } => self.find(|| self.lookup(id, expires_at)).await,
             Call::Prove { id, newest, since } => self.find(|| self.prove(id, Reach { newest, since })).await,
@@ -185,8 +186,8 @@ impl ClientService {
         }
     }
 
-    /// What a node wants that did not see the whole chain. It costs much, so nobody else gets it; but for headers, by
-    /// which whoever may read can see what this network has decided.
+    /// Serves state-sync data. That is expensive, so only nodes may request it. Any client may request headers, with
+    /// which it can check what the network has committed.
     async fn supply(&self, caller: PublicKey, wanted: SupplyCall) -> Answer {
         let membership = self.members.now();
         let mut nodes = membership.nodes.iter().chain(&membership.outgoing);
@@ -207,14 +208,14 @@ impl ClientService {
         }
     }
 
-    /// Whoever may connect may bring a request: what counts are the signatures in it.
+    /// Forwards a membership change to the event loop. Any client may send one, because its signatures authorise it.
     async fn change(&self, request: Vec<u8>) -> Answer {
         if !self.status.leads() {
             return Answer::Unavailable(Unavailable::NotLeader);
         }
         let request: SignedRequest = match codec::decode(&request, MAX_REQUEST_BYTES) {
             Ok(request) => request,
-            Err(error) => return Answer::Refused(ChangeRefusal::Invalid(format!("not a request: {error}"))),
+            Err(error) => return Answer::Refused(ChangeRefusal::Invalid(format!("cannot decode the change request: {error}"))),
         };
         let (answer, answered) = oneshot::channel();
         let change = RunEvent::Change {
@@ -239,7 +240,7 @@ impl ClientService {
         } else if !self.status.leads() {
             Unavailable::NotLeader
         } else if let Some(slot) = to.filter(|slot| !membership.voters().any(|voter| voter.slot == *slot)) {
-            Unavailable::Invalid(format!("slot {slot} has no vote"))
+            Unavailable::Invalid(format!("slot {slot} is not a voter"))
         } else if self.events.try_send(RunEvent::Replica(Event::Transfer { to })).is_err() {
             Unavailable::Busy
         } else {
@@ -248,13 +249,14 @@ impl ClientService {
         Answer::Unavailable(refused)
     }
 
-    /// The key by which the chain names this node, if it does.
+    /// This node's key in the current membership, or `None` if it is not a member.
     fn own_key(&self) -> Option<PublicKey> {
         let (slot, membership) = (self.status.slot(), self.members.now());
         membership.in_slot(slot).next().map(|node| node.key)
     }
 
-    /// Why a node that the chain does not name answers nobody: it hears of nothing new.
+    /// The error to return if this node is not in the membership. Such a node receives no new blocks, so its data is
+    /// stale.
     fn no_member(&self) -> Option<Unavailable> {
         self.own_key().is_none().then_some(Unavailable::NotAMember)
     }
@@ -269,8 +271,9 @@ impl ClientService {
         }
     }
 
-    /// What is found, or can never come, is certain here and now. That it is not there is said only of a state that has
-    /// everything that was committed when the call came in: a node that restarts has yet to execute again.
+    /// Runs a transaction lookup. A definite result (executed, or expired) is returned at once. A negative result is
+    /// repeated as a linearizable read, because this node may lag, for example while it re-executes blocks after a
+    /// restart.
     async fn find(&self, look: impl Fn() -> Result<Answer, StoreError>) -> Answer {
         match self.served(&look) {
             Answer::Possible { .. } | Answer::NotFound { .. } => self.read(Consistency::Linearizable, look).await,
@@ -278,7 +281,7 @@ impl ClientService {
         }
     }
 
-    /// Serves a read from a state that is as fresh as it must be.
+    /// Serves a store read at the given consistency level.
     async fn read(&self, consistency: Consistency, read: impl FnOnce() -> Result<Answer, StoreError>) -> Answer {
         self.confirmed(consistency, || self.served(read)).await
     }
@@ -298,12 +301,13 @@ impl ClientService {
         }
     }
 
-    /// Waits until this node has executed everything that was committed when the call came in.
+    /// For a linearizable read, waits until this node has executed everything that was committed when the request
+    /// arrived.
     pub(crate) async fn confirm(&self, consistency: Consistency) -> Result<(), Unavailable> {
         if consistency == Consistency::Local {
             return Ok(());
         }
-        // A follower that takes no blocks does not get to see what was committed since.
+        // A follower with a full disk accepts no blocks, so it cannot catch up.
         if let Some(node) = self.status.disk_full().filter(|_| !self.status.leads()) {
             return Err(Unavailable::DiskFull { node });
         }
@@ -322,20 +326,20 @@ impl ClientService {
         self.look(read).unwrap_or_else(Answer::Unavailable)
     }
 
-    /// Reads from the store, as it is. What is found damaged is told of.
+    /// Reads from the local store without confirming freshness, and reports any corruption for repair.
     pub(crate) fn look<T>(&self, read: impl FnOnce() -> Result<T, StoreError>) -> Result<T, Unavailable> {
-        // A read may wait for the disk; in place, so that the connections of this worker go on elsewhere meanwhile.
+        // The read may block on the disk, so let another thread take over this worker's other tasks.
         tokio::task::block_in_place(read).map_err(|error| {
             if let StoreError::NotHere { from, .. } = error {
                 return Unavailable::NotKnownHere { from };
             }
-            tracing::error!(%error, "a read failed");
+            tracing::error!(%error, "store read failed");
             self.damages.tell(&error);
             Unavailable::Store(error.to_string())
         })
     }
 
-    /// A block and what came of its transactions; none where it is not executed here yet.
+    /// Returns a block and the outcomes of its transactions, or `None` if this node has not executed it yet.
     pub(crate) fn executed_block(&self, height: Height) -> Result<Option<(Block, Vec<Outcome>)>, Unavailable> {
         if let Some(recent) = self.status.recent(height) {
             return Ok(Some(recent));
@@ -360,10 +364,11 @@ impl ClientService {
             self.store.check_known(Height::ZERO, Height(u64::MAX))?;
             return Ok(Answer::NotFound { height });
         };
-        // The view is older than the look into the index: whatever it has outlived can no longer come.
+        // The view was taken before the index lookup. So if the transaction had expired at the view's height, it can no
+        // longer be executed.
         let time = self.store.header(height)?.map_or(TimeMs::ZERO, |header| header.time);
         if time >= expires_at {
-            // It may have come before this node did.
+            // The transaction may be in a block that this node does not have.
             self.store.check_known(Height::ZERO, Height(u64::MAX))?;
             return Ok(Answer::Never { height });
         }
@@ -377,7 +382,7 @@ impl ClientService {
 
     fn get(&self, namespace: &Namespace, key: &[u8], at: Option<Height>) -> Answer {
         let read = |view: &ReadView<'_>| value(view, namespace, key, at);
-        // Most values of now are in memory: then no other thread must stand in for this one.
+        // Most current values are cached in memory. Reading them cannot block, which avoids `block_in_place`.
         let at_hand = if at.is_none() {
             self.store.at_hand(read)
         } else {
@@ -448,7 +453,7 @@ fn value(view: &ReadView<'_>, namespace: &Namespace, key: &[u8], at: Option<Heig
     let height = view.height();
     let found = match at {
         Some(at) if at > height => {
-            let text = format!("height {at} is not executed here yet, the last one is {height}");
+            let text = format!("this node has not executed height {at} yet; its last executed block is {height}");
             return Ok(Answer::Unavailable(Unavailable::Invalid(text)));
         }
         Some(at) => view.get_at(namespace, key, at)?,

@@ -1,7 +1,9 @@
-//! Keeps what has been tried of one call, and decides when there is no use in trying on.
+//! Retry and failover policy of one request. It performs no I/O: the router makes the attempts and reports them here.
 //!
-//! Invariants: once a node may have taken a transaction, no refusal by another that may not know of it is final; an
-//! attempt that cannot have reached the ledger never makes a call unresolved. Decides only; `calls` performs.
+//! Invariants:
+//! - Once a node may have accepted a transaction, a rejection by another node is not final, because that node may not
+//!   know of the earlier attempt. Rejections that depend only on the transaction's bytes are the exception.
+//! - An attempt that cannot have reached the ledger never leads to [`ClientError::Unresolved`].
 
 use quipu_crypto::id::TransactionId;
 use quipu_crypto::key::PublicKey;
@@ -11,46 +13,46 @@ use super::{ClientError, Endpoint};
 use crate::client_protocol::{Answer, CloseCode, Rejection, Unavailable};
 use crate::network::resolve::DnsError;
 
-/// The last that is known of a node.
+/// The result of the latest attempt at one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Note {
     Untried,
-    /// Cannot be reached.
+    /// The node is unreachable or did not respond.
     Away(String),
-    /// Has another key than the expected one.
+    /// The node presented an unexpected key.
     OtherKey(String),
-    /// Answers, but cannot help now.
+    /// The node is reachable, but cannot serve the request now.
     NotNow(String),
-    /// Knows no such member.
+    /// The client's key is not in the node's membership.
     Stranger,
-    /// Speaks something else.
+    /// The node and the client disagree about the protocol.
     Protocol(String),
-    /// Refuses a transaction that another node may have taken.
+    /// The node rejected a transaction that another node may have accepted.
     Rejected(Box<Rejection>),
 }
 
 /// What to do after an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// This is the answer.
+    /// Return this response to the caller.
     Answer(Answer),
-    /// Ask another node.
+    /// Try the next node.
     Other,
-    /// Ask the same node after so many ms.
+    /// Retry the same node after this many milliseconds.
     Same(u64),
 }
 
-/// The attempts of one call.
+/// What the attempts of one request have shown so far.
 #[derive(Debug)]
 pub(crate) struct Attempts<'a> {
     nodes: Vec<(&'a Endpoint, Note)>,
-    /// Of a submission.
+    /// The transaction's id, if the request is a submission.
     transaction: Option<TransactionId>,
-    /// Whether a node may have taken the transaction.
+    /// Whether a node may have accepted the transaction.
     taken: bool,
-    /// An answer that another node might better.
+    /// The latest non-final response. It is returned if no node gives a better one.
     last: Option<Answer>,
-    /// Whether *busy* is an answer like any other, and not a reason to try again.
+    /// Whether a *busy* response is returned to the caller instead of being retried.
     takes_busy: bool,
 }
 
@@ -65,42 +67,44 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Lets *busy* be an answer, where the caller wants that and as long as no node may have taken the transaction.
+    /// Sets whether a *busy* response is returned to the caller. That applies only while no node may have accepted the
+    /// transaction.
     #[must_use]
     pub(crate) const fn taking_busy(mut self, takes_busy: bool) -> Self {
         self.takes_busy = takes_busy;
         self
     }
 
-    /// See [`Self::taking_busy`].
+    /// Whether the caller wants *busy* responses instead of retries.
     pub(crate) const fn takes_busy(&self) -> bool {
         self.takes_busy
     }
 
-    /// Continues a call after other attempts, in which a node may have `taken` the transaction.
+    /// Carries over from earlier attempts whether a node may have accepted the transaction (`taken`).
     #[must_use]
     pub(crate) const fn continuing(mut self, taken: bool) -> Self {
         self.taken = taken;
         self
     }
 
-    /// Whether a node may have taken the transaction.
+    /// Whether a node may have accepted the transaction.
     pub(crate) const fn is_taken(&self) -> bool {
         self.taken
     }
 
-    /// The deadline has cut an attempt at `node` off, after the call was `sent` or before. `dns` is why the node's name
-    /// has no address, if it has none.
+    /// Records that the deadline interrupted an attempt at `node`. `sent` is whether the request had been sent, and
+    /// `dns` is the error if the node's name has not been resolved.
     pub(crate) fn cut(&mut self, node: usize, sent: bool, dns: Option<DnsError>) {
         self.taken |= sent;
         if self.nodes.get(node).is_some_and(|(_, note)| *note == Note::Untried) {
-            let what = if sent { "no answer" } else { "no connection" };
-            let what = dns.map_or_else(|| format!("{what} before the time was over"), |dns| dns.to_string());
+            let what = if sent { "no answer" } else { "no response" };
+            let what = dns.map_or_else(|| format!("{what} before the deadline"), |dns| dns.to_string());
             self.note(node, Note::Away(what));
         }
     }
 
-    /// Adds why the client could not follow a change of keys, to the note of each node that has another key.
+    /// Appends `reason`, which says why the client could not follow a key rotation, to the error of each node that
+    /// presented an unexpected key.
     pub(crate) fn explain_other_keys(&mut self, reason: &str) {
         for (_, note) in &mut self.nodes {
             if let Note::OtherKey(detail) = note {
@@ -109,7 +113,7 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// An attempt at `node` has ended, after the call was `sent` or before.
+    /// Records the result of an attempt at `node` and decides what to do next. `sent` is whether the request was sent.
     pub(crate) fn ended(&mut self, node: usize, sent: bool, result: Result<Answer, Failure>) -> Next {
         let failure = match result {
             Ok(answer) => return self.answered(node, answer),
@@ -135,7 +139,7 @@ impl<'a> Attempts<'a> {
                 Next::Answer(answer)
             }
             Answer::Unavailable(reason) => {
-                // These two are said before the call has begun; of the others nothing is known.
+                // A node sends these two before it starts on the request. After any other, the effect is unknown.
                 self.taken |= !matches!(reason, Unavailable::Busy | Unavailable::DiskFull { .. });
                 if matches!(reason, Unavailable::Invalid(_) | Unavailable::NotAllowed) && self.transaction.is_none() {
                     return Next::Answer(answer);
@@ -164,14 +168,15 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// Every node has been asked once more: is there no use in going on?
+    /// Whether retrying is pointless: at least one node has refused for a permanent reason, and all others have done
+    /// the same, are unreachable or have an unexpected key. Called after each round over all nodes.
     pub(crate) fn is_hopeless(&self) -> bool {
         let final_word = |note: &Note| matches!(note, Note::Stranger | Note::Protocol(_) | Note::Rejected(_));
         let no_hope = |note: &Note| final_word(note) || matches!(note, Note::Away(_) | Note::OtherKey(_));
         self.nodes.iter().all(|(_, note)| no_hope(note)) && self.nodes.iter().any(|(_, note)| final_word(note))
     }
 
-    /// What to tell the caller when there is no answer in time, or none to hope for.
+    /// The result for the caller when the deadline has passed or retrying is pointless.
     pub(crate) fn give_up(self, key: PublicKey) -> Result<Answer, ClientError> {
         if let Some(id) = self.transaction
             && self.taken
@@ -217,10 +222,10 @@ impl<'a> Attempts<'a> {
     fn tried(&self) -> Vec<String> {
         let said = |(node, note): &(&Endpoint, Note)| {
             let what = match note {
-                Note::Untried => "the time was over before it was asked".to_owned(),
+                Note::Untried => "not tried before the deadline".to_owned(),
                 Note::Away(detail) | Note::OtherKey(detail) | Note::NotNow(detail) => detail.clone(),
                 Note::Stranger => CloseCode::Stranger.meaning().to_owned(),
-                Note::Protocol(detail) => format!("does not speak this protocol: {detail}"),
+                Note::Protocol(detail) => format!("protocol error: {detail}"),
                 Note::Rejected(rejection) => rejection.to_string(),
             };
             format!("{} ({}): {what}", node.name, node.address)
@@ -235,7 +240,7 @@ impl<'a> Attempts<'a> {
     }
 }
 
-/// Whether every node must refuse these bytes alike, whatever it has seen.
+/// Whether the rejection depends only on the transaction's bytes, so that every node gives it whatever its state.
 const fn is_of_the_bytes(rejection: &Rejection) -> bool {
     matches!(
         rejection,

@@ -1,11 +1,11 @@
-//! Applies contacts to a list of nodes: a contact gives the node with its key another address.
+//! Address overrides: a [`Contact`] gives the node with the same key an additional address.
 
 use super::Endpoint;
 use super::node::Node;
 use crate::config::Contact;
 
-/// The nodes of `endpoints`, those with a contact first. The listed address stays as a fallback, so a contact that is
-/// out of date does no harm.
+/// Builds the nodes for `endpoints`, those with a contact first. The listed address remains as a fallback, so a stale
+/// contact does no harm.
 pub(super) fn routes(mut endpoints: Vec<Endpoint>, contacts: &[Contact]) -> impl Iterator<Item = Node> + use<> {
     let contacts: Vec<Endpoint> = contacts.iter().map(Contact::endpoint).collect();
     let place = |node: &Endpoint| contacts.iter().position(|contact| contact.key == node.key);

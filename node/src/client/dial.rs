@@ -1,4 +1,4 @@
-//! Connects a client to one node: resolves its names, tries their addresses and completes the handshake.
+//! Connection setup for one node: name resolution, racing its addresses, and the QUIC handshake.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,8 +33,10 @@ impl Dialler {
         }
     }
 
-    /// Connects to the node with `key` at any address of `names`. Resolving, the handshake and the node's consent
-    /// each have the connect timeout to themselves. A look-up that takes longer goes on, and a later attempt uses it.
+    /// Connects to the node with `key` at any address of `names`.
+    ///
+    /// The connect timeout applies separately to name resolution, to the handshake, and to the wait for the node to
+    /// accept the client. A slower DNS lookup continues in the background, and a later attempt uses its result.
     pub(crate) async fn connect(&self, names: &[String], key: PublicKey) -> Result<Link, Failure> {
         let limit = self.settings.connect_timeout;
         let too_slow = || Failure::Unreachable(format!("no connection within {limit:?}"));
@@ -44,11 +46,11 @@ impl Dialler {
             made.unwrap_or_else(|_| Err(too_slow()))
         };
         let connection = first_to_connect(addresses, handshake).await.map_err(|failures| {
-            // What a node has said explains more than an address that is silent.
+            // Prefer an error that came from a node: it explains more than an unreachable address.
             let is_silent = |failure: &Failure| matches!(failure, Failure::Unreachable(_));
             failures.into_iter().min_by_key(is_silent).unwrap_or_else(too_slow)
         })?;
-        // A node that refuses this key lets the handshake pass and closes the connection then.
+        // A node that does not know the client's key completes the handshake and then closes the connection.
         let consent = timeout(limit.max(connection.rtt().saturating_mul(4)), connection.open_bi()).await;
         let (sending, receiving) = consent.map_err(|_| too_slow())?.map_err(|error| failure(&error))?;
         Ok(Link::new(connection, sending, receiving, self.settings.silence_timeout))
@@ -71,7 +73,7 @@ impl Dialler {
         })
     }
 
-    /// Closes the sockets, and waits briefly until the nodes have been told.
+    /// Closes the sockets, and waits up to the connect timeout for each to notify its peers.
     pub(crate) async fn close(&self) {
         for socket in self.sockets.take() {
             socket.close(quinn::VarInt::from_u32(0), b"");
@@ -84,17 +86,17 @@ fn unreachable(reason: impl std::fmt::Display) -> Failure {
     Failure::Unreachable(reason.to_string())
 }
 
-/// What the end of a connection means.
+/// Converts the reason why a connection closed into an attempt error.
 pub(super) fn failure(error: &ConnectionError) -> Failure {
     match (CloseCode::from_error(error), error) {
-        (Some(CloseCode::Protocol), _) => Failure::Protocol("it says that this client does not".to_owned()),
+        (Some(CloseCode::Protocol), _) => Failure::Protocol("the node reported a protocol violation by this client".to_owned()),
         (Some(code), _) => Failure::Closed(code),
-        // Only the watcher of a link closes it while calls wait.
+        // While requests are pending, only the liveness monitor closes a connection locally.
         (None, ConnectionError::TimedOut | ConnectionError::LocallyClosed) => {
-            Failure::Unreachable("it has gone silent".to_owned())
+            Failure::Unreachable("the node stopped responding".to_owned())
         }
-        (None, ConnectionError::Reset) => Failure::Unreachable("it was restarted".to_owned()),
-        (None, ConnectionError::VersionMismatch) => Failure::Protocol("it speaks another version of QUIC".to_owned()),
+        (None, ConnectionError::Reset) => Failure::Unreachable("the connection was reset, probably by a restart".to_owned()),
+        (None, ConnectionError::VersionMismatch) => Failure::Protocol("the node uses another QUIC version".to_owned()),
         (None, other) => Failure::Unreachable(other.to_string()),
     }
 }

@@ -1,10 +1,10 @@
-//! The value that stands for a file in the ledger.
+//! The hash that represents a file in the ledger.
 
 use std::io::{self, BufRead, BufReader, Read};
 
 use ring::digest::{Context, SHA256};
 
-/// The content is read in pieces of this size.
+/// Size of the read buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// Returns `sha256:` followed by the SHA-256 of `content` in lower-case hex, as `sha256sum` prints it. This is the

@@ -1,8 +1,8 @@
-//! What a client knows of a network's nodes, and how it learns that their keys have changed.
+//! A client's view of the network's nodes, and how it follows the rotation of their keys.
 //!
-//! A client starts from the genesis. If a node shows another key than expected, the client asks that node for a proof
-//! of the membership in force. The node is not trusted: the proof is verified like a receipt, from the last membership
-//! that the client has verified. After that the old keys count for nothing.
+//! A client starts from the genesis. If a node presents an unexpected key, the client asks that node for a proof of the
+//! current membership. The node is not trusted: the proof is verified like a receipt, starting from the last membership
+//! that the client has verified. After that, the client no longer accepts the old keys.
 
 use std::fs;
 use std::io::{self, Read as _};
@@ -23,25 +23,28 @@ use super::router::Router;
 use crate::client_protocol::{Answer, AnyCall, Call, MEMBERSHIP_PROOF};
 use crate::config::Contact;
 
-/// Longest wait for the proof of a node that may be anybody.
+/// Timeout for the membership proof. It is short because the node is not authenticated yet.
 const PROOF_WAIT: Duration = Duration::from_secs(5);
-/// Longest wait for the membership block, which can be large. The call's own deadline applies too.
+/// Timeout for the membership block, which can be large. The request's own deadline also applies.
 const BLOCK_WAIT: Duration = Duration::from_secs(60);
 
-/// A network as a client knows it, for [`super::Client::for_network`].
+/// The genesis and the latest verified membership of a network, for [`super::Client::for_network`].
+///
+/// If a node presents an unexpected key, the client requests a proof of the current membership, verifies it against
+/// this state, and then switches to the new nodes and keys.
 #[derive(Clone, Debug)]
 pub struct KnownNetwork {
     genesis: Block,
     /// The latest membership block that is verified or trusted.
     membership: Block,
-    /// The nodes to call until a proof is needed, if not those of `membership`.
+    /// Nodes to use instead of those in `membership`, until a key mismatch leads to a proof.
     reported: Option<Vec<membership::Node>>,
     contacts: Vec<Contact>,
     cache: Option<PathBuf>,
     selection: Selection,
 }
 
-/// The nodes that a client calls.
+/// Which nodes the client sends requests to.
 #[derive(Clone, Debug)]
 enum Selection {
     All,
@@ -63,15 +66,17 @@ impl KnownNetwork {
         }
     }
 
-    /// Adds nodes to ask first. A contact with the key of a known node gives that node another address.
+    /// Adds nodes to try first. A contact with the key of a known node gives that node an additional address.
     #[must_use]
     pub fn with_contacts(mut self, contacts: &[Contact]) -> Self {
         self.contacts.extend_from_slice(contacts);
         self
     }
 
-    /// Keeps what the client learns in a file in `dir`, and starts from that file if it exists. The file is trusted
-    /// like the genesis, so only the user should be able to write to `dir`. One that cannot be used is ignored.
+    /// Caches the latest verified membership in a file in `dir`, and starts from that file if it exists.
+    ///
+    /// The file is trusted like the genesis, so only the user should be able to write to `dir`. An unreadable or
+    /// invalid file is ignored.
     #[must_use]
     pub fn cached_in(mut self, dir: &Path) -> Self {
         let file = dir.join(format!("{}.membership", self.genesis.header().network));
@@ -82,22 +87,22 @@ impl KnownNetwork {
         self
     }
 
-    /// Calls these nodes, which a known node has reported, until one of them shows another key. Contacts then only give
-    /// them further addresses.
+    /// Uses `nodes`, as reported by a known node and without a proof, until one of them presents an unexpected key.
+    /// Until then, contacts only add addresses to these nodes.
     #[must_use]
     pub fn starting_with(mut self, nodes: &[membership::Node]) -> Self {
         self.reported = Some(nodes.to_vec());
         self
     }
 
-    /// Calls only the node with this name.
+    /// Restricts the client to the node with this name.
     #[must_use]
     pub fn only(mut self, name: &str) -> Self {
         self.selection = Selection::Only(name.to_owned());
         self
     }
 
-    /// Calls every node but the one with this data directory.
+    /// Excludes the node whose data directory has this incarnation.
     pub(crate) fn without(mut self, own: Incarnation) -> Self {
         self.selection = Selection::Without(own);
         self
@@ -112,7 +117,7 @@ impl KnownNetwork {
         self
     }
 
-    /// The nodes to call, contacts first.
+    /// The selected nodes, contacts first.
     pub(super) fn nodes(&self) -> Vec<Node> {
         let is_selected = |node: &&membership::Node| match &self.selection {
             Selection::All => true,
@@ -132,7 +137,7 @@ impl KnownNetwork {
         seeds.chain(routes(members, &self.contacts)).collect()
     }
 
-    /// The call that asks for a proof of the newest certified block, from the known membership on.
+    /// The request for a proof of the newest certified block, starting from the known membership.
     pub(super) fn proof_call(&self) -> Call {
         Call::Prove {
             id: MEMBERSHIP_PROOF,
@@ -146,13 +151,13 @@ impl KnownNetwork {
         (known.height > Height::ZERO).then_some((known.height, known.hash))
     }
 
-    /// Verifies the answer to [`Self::proof_call`].
+    /// Verifies the response to [`Self::proof_request`].
     pub(super) fn verify(&self, answer: &Answer) -> Result<Certified, String> {
         let Answer::Proof { receipt } = answer else {
-            return Err("it gives no proof of that key".to_owned());
+            return Err("the node sent no proof of that key".to_owned());
         };
         let proof: Certification = codec::decode(receipt, MAX_RECEIPT_BYTES).map_err(|error| self.refusal(&error))?;
-        // A proof from the genesis would rest on keys that have since been replaced, perhaps because they leaked.
+        // A proof from the genesis would rely on keys that have since been replaced, perhaps because they leaked.
         if self.trust().is_some() && proof.since.is_none() {
             return Err(self.refusal(&"it does not start from the membership that this client knows"));
         }
@@ -161,17 +166,17 @@ impl KnownNetwork {
             .map_err(|fault| self.refusal(&fault))
     }
 
-    /// Whether the network makes certificates at all.
+    /// Whether the network produces commit certificates.
     pub(super) fn has_certificates(&self) -> bool {
         self.membership
             .membership()
             .is_some_and(|known| known.parameters.certificates)
     }
 
-    /// Asks `stranger` to prove a later membership, and adopts that.
+    /// Asks `stranger`, a node with an unexpected key, to prove a later membership, and adopts that membership.
     ///
     /// # Errors
-    /// Why nothing was learned, for the message of a call that fails.
+    /// Why the membership was not updated. The text becomes part of the error of a request that fails.
     pub(super) async fn learn(&mut self, stranger: &Router) -> Result<(), String> {
         let in_force = self
             .verify(&ask(stranger, self.proof_call(), PROOF_WAIT).await?)?
@@ -180,7 +185,7 @@ impl KnownNetwork {
         if in_force.height <= self.membership.header().height {
             return had_report
                 .then_some(())
-                .ok_or_else(|| "the chain that it shows has no change of keys".to_owned());
+                .ok_or_else(|| "the node's chain contains no key change".to_owned());
         }
         let height = Some(in_force.height);
         let block = match ask(stranger, Call::Block { height }, BLOCK_WAIT).await? {
@@ -188,17 +193,17 @@ impl KnownNetwork {
             _ => None,
         };
         let block = block.filter(|block| block.id() == in_force);
-        self.membership = block.ok_or("it does not send the membership block that it has proven")?;
+        self.membership = block.ok_or("the node did not send the membership block that it proved")?;
         if let Some(file) = &self.cache
             && let Err(error) = write_block(file, &self.membership)
         {
-            tracing::warn!(file = %file.display(), %error, "the network's new keys could not be saved");
+            tracing::warn!(file = %file.display(), %error, "could not save the network's new keys");
         }
         Ok(())
     }
 
     fn refusal(&self, fault: &dyn std::fmt::Display) -> String {
-        let text = format!("its proof of that key is not valid: {fault}");
+        let text = format!("the node's proof of that key is not valid: {fault}");
         match self.cache.as_ref().filter(|file| file.exists()) {
             Some(file) => format!(
                 "{text} (if the network was restored from a backup, delete {})",
@@ -211,7 +216,7 @@ impl KnownNetwork {
 
 async fn ask(stranger: &Router, call: Call, wait: Duration) -> Result<Answer, String> {
     let answer = stranger.call_first(&AnyCall::Base(call), wait).await;
-    answer.map_err(|error| format!("it gives no proof of that key: {error}"))
+    answer.map_err(|error| format!("the node sent no proof of that key: {error}"))
 }
 
 fn read_block(file: &Path) -> Option<Block> {
@@ -221,7 +226,7 @@ fn read_block(file: &Path) -> Option<Block> {
     Block::decode(&bytes).ok()
 }
 
-/// Replaces the file in one step, so that clients that run at the same time read either version whole.
+/// Replaces the file atomically, so that concurrent clients read either the old or the new version.
 fn write_block(file: &Path, block: &Block) -> io::Result<()> {
     file.parent().map_or(Ok(()), fs::create_dir_all)?;
     let draft = file.with_extension(format!("{}.new", std::process::id()));

@@ -1,8 +1,12 @@
-//! Keeps one connection to a node: calls go out on one stream and their answers come back in any order.
+//! One multiplexed QUIC connection to a node. Requests share one stream, and responses arrive in any order.
 //!
-//! Invariants: every call that waits is answered or learns that the link is gone; at most [`MAX_CALLS`] wait at the
-//! node, but for the few that ask who leads; what the others do says [`Turn`]. No task a call: one writes, one reads,
-//! and one watches: nobody says that a machine has died, only its acknowledgements stay away.
+//! Invariants:
+//! - Every pending request gets a response or learns that the connection is closed.
+//! - At most [`MAX_IN_FLIGHT`] requests are in flight, apart from status requests. [`OverloadPolicy`] decides what
+//!   happens to further ones.
+//!
+//! A connection has three tasks, however many requests it carries: a writer, a reader and a liveness monitor. The
+//! monitor is needed because a dead machine does not close its connections; it only stops acknowledging packets.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -20,46 +24,47 @@ use crate::client_protocol::{Answer, Call, CloseCode, MAX_RESPONSE_BYTES, MAX_WA
 use crate::network::close::close;
 use crate::network::frame::{Batch, FrameError, FrameReader};
 
-/// Most calls that wait at the node. Below its own limit, which also counts calls that were given up here.
+/// Maximum number of requests in flight. It is below the node's limit, because the node also counts requests that the
+/// client has abandoned.
 const MAX_CALLS: usize = MAX_WAITING_REQUESTS / 4 * 3;
-/// Frames between the calls and the writer.
+/// Capacity of the queue to the writer task, in frames.
 const OUTGOING: usize = 512;
-/// How often it is looked whether the node still acknowledges.
+/// Interval between liveness checks.
 const LOOK: Duration = Duration::from_millis(50);
-/// A look that comes so long after the one before shows that this process is late itself.
+/// A tick that takes this long shows that this process itself is delayed. Such a tick is not counted.
 const LATE: Duration = Duration::from_millis(60);
-/// After so many looks at which a call waited and nothing came, the node is asked for a sign of life.
+/// After this many ticks without a packet while requests are pending, the client sends a probe.
 const LOOKS_BEFORE_PROBE: u32 = 2;
-/// A node is waited for so many times as long as it has lately been silent.
+/// Safety factor for timeouts: a multiple of the node's recent acknowledgement delay, or a number of round trips.
 const SLACK: u32 = 4;
-/// The number of that question; no call has it.
+/// The request number of probes. No other request uses it.
 const PROBE: u64 = u64::MAX;
-/// So many may be without an answer: a node that acknowledges and answers nothing is asked no more.
+/// Maximum number of unanswered probes. It bounds the probes to a node that acknowledges packets but never responds.
 const MOST_PROBES: u32 = 16;
 
-/// Why a call on a link has no answer.
+/// Why a request on a connection got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LinkError {
-    /// The connection is gone.
+    /// The connection is closed.
     Gone,
-    /// The node has answered nothing for so long.
+    /// The node has not responded to any request for this long.
     Quiet(Duration),
-    /// Too many wait already, and this one does not.
+    /// Too many requests are in flight, and the policy is not to wait.
     Full,
 }
 
-/// What a call does where [`MAX_CALLS`] wait at the node.
+/// What a request does if [`MAX_IN_FLIGHT`] requests are already in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Turn {
-    /// It waits here for its turn.
+    /// Wait for a free slot.
     Waits,
-    /// It gives up at once.
+    /// Fail immediately.
     Leaves,
-    /// It goes to the node all the same: there are few such calls.
+    /// Ignore the limit. Only for rare requests.
     Passes,
 }
 
-/// See the module. Dropping it closes the connection.
+/// A multiplexed connection to one node. Dropping it closes the connection.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) connection: quinn::Connection,
@@ -70,25 +75,25 @@ pub(crate) struct Link {
     tasks: [JoinHandle<()>; 3],
 }
 
-/// The calls that wait for their answers.
+/// The requests that await a response, and the liveness counters that the connection's tasks share.
 #[derive(Debug)]
 struct Waiting {
-    /// How often it was looked whether the node is still there, once every [`LOOK`].
+    /// Number of liveness ticks so far, one every [`TICK`].
     looks: AtomicU32,
-    /// How many there were when an answer, or a part of one, last arrived.
+    /// The tick at which a response, or a part of one, last arrived.
     heard: AtomicU32,
-    /// None once the link is gone.
+    /// Response channels by request number. `None` once the connection is closed.
     calls: Mutex<Option<HashMap<u64, oneshot::Sender<Answer>>>>,
-    /// What came that was not the protocol.
+    /// The node's protocol violation, if there was one.
     broken: Mutex<Option<String>>,
-    /// Probes that were not answered yet. Invariant: at most [`MOST_PROBES`].
+    /// Unanswered probes. Invariant: at most [`MAX_PROBES`].
     probes: AtomicU32,
 }
 
 impl Link {
-    /// Takes a connection on which the node has let us open our stream.
+    /// Wraps a connection on which the node has accepted the client's stream.
     ///
-    /// While calls wait, a node that acknowledges nothing for about `silence` is gone.
+    /// The connection is closed if the node acknowledges nothing for about `silence` while requests are pending.
     pub(crate) fn new(
         connection: quinn::Connection,
         sending: SendStream,
@@ -122,12 +127,12 @@ impl Link {
         }
     }
 
-    /// Whether nothing can be called on it any more.
+    /// Whether the connection can no longer carry requests.
     pub(crate) fn is_gone(&self) -> bool {
         self.connection.close_reason().is_some() || self.waiting.lock().is_none()
     }
 
-    /// What the node said that is not the protocol.
+    /// Describes the node's protocol violation, if there was one.
     pub(crate) fn broken(&self) -> Option<String> {
         self.waiting
             .broken
@@ -136,11 +141,11 @@ impl Link {
             .clone()
     }
 
-    /// Calls with the encoded `call`; gives up after the node has answered nothing for `quiet`, if that is given.
+    /// Sends the encoded request `call` and waits for its response. Sets `sent` once the node may have received it.
     ///
-    /// A node that answers others is busy with this call, not gone, so it is waited for. Looks are counted, not time:
-    /// where this process stands still, the answers lie here unread.
-    /// `sent` becomes true when the node may have taken it.
+    /// If `quiet` is given, the request fails after the node has responded to nothing for that long. A node that
+    /// responds to other requests is alive and still working on this one, so the wait continues. The timeout counts
+    /// ticks rather than elapsed time, because responses may be sitting unread while this process is stalled.
     pub(crate) async fn call(
         &self,
         call: &[u8],
@@ -164,7 +169,7 @@ impl Link {
             waiting: &self.waiting,
             number,
         };
-        // A request in canonical form is its number, then its call.
+        // The canonical encoding of a request is its number followed by its body.
         let mut frame = codec::encode(&number);
         frame.extend_from_slice(call);
         sent.store(true, Ordering::Relaxed);
@@ -187,8 +192,8 @@ impl Link {
         }
     }
 
-    /// How long the link alone may delay the first byte of an answer: sending the request at the rate that congestion
-    /// control allows, and a few round trips for lost packets.
+    /// How long the network alone may delay the first byte of a response: the time to send the request at the rate that
+    /// congestion control allows, plus a few round trips for lost packets.
     fn transit_time(&self, request_bytes: usize) -> Duration {
         let path = self.connection.stats().path;
         let windows = u64::try_from(request_bytes).unwrap_or(u64::MAX).checked_div(path.cwnd);
@@ -213,31 +218,31 @@ impl Waiting {
 
     fn answer(&self, response: Response) {
         if response.number == PROBE {
-            // It lives, which says nothing of the calls that wait.
+            // A probe response shows that the node is alive, but not that pending requests make progress.
             self.probes.store(0, Ordering::Relaxed);
             return;
         }
         self.progressed();
         let caller = self.lock().as_mut().and_then(|calls| calls.remove(&response.number));
         if let Some(caller) = caller {
-            // It may have given up in this moment.
+            // The caller may have just given up.
             let _ = caller.send(response.answer);
         }
     }
 
-    /// An answer, or a part of one, has arrived.
+    /// Records that a response, or a part of one, has arrived.
     fn progressed(&self) {
         self.heard.store(self.looks.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
-    /// How long nothing was heard by who asked at that look.
+    /// How long no response data has arrived, counted from tick `asked` at the earliest.
     fn silence(&self, asked: u32) -> Duration {
         let since = asked.max(self.heard.load(Ordering::Relaxed));
         LOOK.saturating_mul(self.looks.load(Ordering::Relaxed).saturating_sub(since))
     }
 }
 
-/// Forgets a call that is answered or given up.
+/// Removes a request from the pending set when it completes or is cancelled.
 struct Forget<'a> {
     waiting: &'a Waiting,
     number: u64,
@@ -251,7 +256,7 @@ impl Drop for Forget<'_> {
     }
 }
 
-/// Writes requests as they come, several at a time.
+/// Writes queued requests to the stream in batches.
 async fn write(mut stream: SendStream, mut frames: mpsc::Receiver<Bytes>) {
     let mut batch = Batch::default();
     let mut taken = Vec::new();
@@ -270,12 +275,12 @@ async fn write(mut stream: SendStream, mut frames: mpsc::Receiver<Bytes>) {
     }
 }
 
-/// Ends the link when calls wait and nothing comes back for what was sent, not even an acknowledgement.
+/// Closes the connection if requests are pending and the node does not even acknowledge packets.
 ///
-/// A node that is alive acknowledges at once, however long its answer takes, so this may be much shorter than the wait
-/// for an answer. Where a call was acknowledged there is nothing to acknowledge any more, so a quiet node is asked for
-/// its status. Looks are counted, not time, and only those that come when they should: where this process has more to
-/// do than it can, acknowledgements lie here unread.
+/// A live node acknowledges at once, however long its response takes, so this timeout can be much shorter than the
+/// request timeout. If all requests have been acknowledged, the monitor sends a status request as a probe, so that
+/// there is something to acknowledge. It counts only ticks that fire on time: while this process is overloaded,
+/// acknowledgements may be sitting unread.
 struct Watcher {
     connection: quinn::Connection,
     waiting: Arc<Waiting>,
@@ -286,10 +291,10 @@ struct Watcher {
 impl Watcher {
     async fn watch(self) {
         let (mut heard, mut asked_then) = (0, 0);
-        // Looks since something was heard, and since something was asked after that.
+        // Ticks since the last packet arrived, and those among them since the client sent something.
         let (mut quiet, mut unanswered) = (0_u32, 0_u32);
-        // Looks that it is waited for at least, after a silence that was none; fewer by and by. A node that has too
-        // much to do acknowledges late.
+        // Minimum number of ticks to wait. It rises after a late acknowledgement and then decays, because an overloaded
+        // node acknowledges late.
         let mut waited = 0_u32;
         loop {
             let since = Instant::now();
@@ -299,7 +304,7 @@ impl Watcher {
             }
             self.waiting.looks.fetch_add(1, Ordering::Relaxed);
             let stats = self.connection.stats();
-            // What must be acknowledged: calls, and the probes that ask for a lost acknowledgement or keep alive.
+            // Frames that need an acknowledgement: requests, and QUIC's pings for loss detection and keep-alive.
             let asked = stats.frame_tx.stream.saturating_add(stats.frame_tx.ping);
             let waits = self.waiting.lock().as_ref().is_some_and(|calls| !calls.is_empty());
             if stats.udp_rx.datagrams != heard {
@@ -329,14 +334,14 @@ impl Watcher {
         }
         let mut frame = codec::encode(&PROBE);
         frame.extend_from_slice(&codec::encode(&Call::Status));
-        // Where there is no room, there is enough to acknowledge.
+        // If the queue is full, the node has enough to acknowledge without a probe.
         if self.outgoing.try_send(frame.into()).is_ok() {
             self.waiting.probes.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-/// Hands answers to their calls until the stream ends; then nobody waits any more.
+/// Delivers responses to their callers until the stream ends, then fails all pending requests.
 async fn read(stream: RecvStream, connection: quinn::Connection, waiting: Arc<Waiting>) {
     let mut reader = FrameReader::new(stream, MAX_RESPONSE_BYTES);
     let ended = loop {
@@ -353,6 +358,6 @@ async fn read(stream: RecvStream, connection: quinn::Connection, waiting: Arc<Wa
         *waiting.broken.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.to_string());
         close(&connection, CloseCode::Protocol);
     }
-    // Their senders are dropped: each learns that the link is gone.
+    // Dropping the senders tells every caller that the connection is closed.
     drop(waiting.lock().take());
 }

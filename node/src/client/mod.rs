@@ -1,7 +1,29 @@
-//! Keeps the way of a client to the network: one connection to each node, any number of calls on it.
+//! Asynchronous client for a Quipu network.
 //!
-//! Invariants: a call is sent again elsewhere until it is answered or its deadline has passed; that is safe because
-//! every call may be repeated. Leaves signing and the meaning of answers to its caller.
+//! A [`Client`] holds at most one QUIC connection to each node and multiplexes any number of requests on it. It runs on
+//! Tokio. It does not build or sign transactions: the caller passes a [`SignedTransaction`].
+//!
+//! # Retries and timeouts
+//!
+//! Every request is safe to send twice. If a node is unreachable or unavailable, the client tries the next one, with
+//! exponential backoff between rounds, until it has a response or the request's deadline has passed. [`ClientSettings`]
+//! controls how soon it gives up on one node.
+//!
+//! # Errors
+//!
+//! A [`ClientError`] means that no node gave a usable response. A rejected or failed transaction is a response, so
+//! check the returned [`ResponseBody`] too. After [`ResponseBody::Pending`] or [`ClientError::Unresolved`], a
+//! transaction may still be executed. Submit the same signed transaction again or look it up; a newly signed copy is a
+//! different transaction, and both could be executed.
+//!
+//! # What is verified
+//!
+//! The client authenticates each node by its public key. With [`Client::for_network`], it accepts new node keys only
+//! after it has verified a proof of the membership change.
+//!
+//! The client does not verify the content of responses: values, blocks and outcomes are as the node reports them. To
+//! avoid trusting one node, request a proof with [`RequestBody::Prove`] or [`RequestBody::ProveState`] and verify it
+//! with `quipu_ledger`.
 
 mod attempts;
 mod contacts;
@@ -42,19 +64,19 @@ use crate::config::Contact;
 use crate::network::identity::Identity;
 use crate::network::resolve::first_answer;
 
-/// A call tries to follow a change of keys at most once in this time.
+/// Minimum interval between a request's attempts to follow a key rotation.
 const FOLLOW_AGAIN: Duration = Duration::from_secs(1);
 
-/// A node as clients reach it.
+/// The address and identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Its number in the membership.
+    /// The node's slot, which is its permanent number in the membership.
     pub slot: Slot,
-    /// Its name, for messages.
+    /// The node's name, used in error messages.
     pub name: String,
-    /// `host:port`, resolved at each connection.
+    /// The address as `host:port`. It is resolved for each new connection.
     pub address: String,
-    /// The key that it must show.
+    /// The public key that the node must present in the TLS handshake.
     pub key: PublicKey,
 }
 
@@ -69,19 +91,23 @@ impl From<&membership::Node> for Endpoint {
     }
 }
 
-/// How long a client waits for what.
+/// Timeouts for one node. When one expires, the client retries, on another node if it can. The deadline of the whole
+/// request is a parameter of each method.
 #[derive(Clone, Debug)]
 pub struct ClientSettings {
-    /// Longest wait for each step of connecting to one node. DNS look-ups go on beyond it.
+    /// Timeout for each step of connecting to a node. A slower DNS lookup continues in the background. Default: 1 s.
     pub connect_timeout: Duration,
-    /// A node that has sent no part of any answer for this long, while calls wait, is left for another. A few round
-    /// trips are added, and the time doubles when every node has been tried.
+    /// The client fails over if a node has sent no part of any response for this long while requests are pending.
+    ///
+    /// A few round trips are added, and the timeout doubles after each round over all nodes in which it expired. It
+    /// does not apply to long polls. Default: 1 s.
     pub request_timeout: Duration,
-    /// A node that does not even acknowledge for so long, while calls wait, is dead or cut off: it is left for another.
+    /// The client closes the connection and fails over if a node does not even acknowledge packets for this long while
+    /// requests are pending. Default: 500 ms.
     pub silence_timeout: Duration,
-    /// A connection that is silent for so long is gone.
+    /// QUIC idle timeout: a connection that receives nothing for this long is closed. Default: 10 s.
     pub idle_timeout: Duration,
-    /// How often a quiet connection is kept alive.
+    /// Interval between keep-alive packets on an idle connection. Default: 300 ms.
     pub keep_alive: Duration,
 }
 
@@ -97,51 +123,54 @@ impl Default for ClientSettings {
     }
 }
 
-/// Why a call has no answer.
+/// Why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
-    /// Every node that could be reached closed the connection for a reason that will not pass by itself.
+    /// A node closed the connection because the client's key is not in its membership, and no other node gave a final
+    /// response. Retrying does not help until the key is added.
     #[error("{node} refused the connection: {}", code.meaning())]
     Refused {
-        /// Who.
+        /// The name of the node that refused.
         node: String,
-        /// Why.
+        /// The reason that the node gave.
         code: CloseCode,
-        /// The key that was shown.
+        /// The client's public key.
         key: PublicKey,
     },
-    /// No node could be reached, or none could answer; nothing came of the call.
+    /// No node responded before the deadline. For a submission, this means that no node has accepted the transaction
+    /// through this request.
     #[error("no node answered in time; tried {}", tried.join("; "))]
     Unreachable {
-        /// Each node and what happened last.
+        /// One line for each node, with the result of its latest attempt.
         tried: Vec<String>,
     },
-    /// The deadline passed after the transaction was sent: it may still be executed.
-    #[error("no answer for transaction {id} in time: it may or may not be executed; look with `quipu tx show {id}`")]
+    /// The transaction was sent, but its outcome is unknown: it may still be executed. Look it up, or submit the same
+    /// signed transaction again.
+    #[error("transaction {id} got no response in time: it may or may not be executed; check `quipu tx show {id}`")]
     Unresolved {
-        /// Which.
+        /// The id of the transaction.
         id: TransactionId,
-        /// The last refusal by a node that may not have known of an earlier sending.
+        /// A rejection, if there was one. It is not final, because that node may not have known of an earlier attempt.
         rejection: Option<Box<Rejection>>,
-        /// Each node and what happened last.
+        /// One line for each node, with the result of its latest attempt.
         tried: Vec<String>,
     },
-    /// What came was not the protocol.
+    /// A node sent an invalid response, or does not support the request or the client's protocol version.
     #[error("{node} does not speak this protocol: {detail}")]
     Protocol {
-        /// Who.
+        /// The name of the node.
         node: String,
-        /// What came.
+        /// What was wrong.
         detail: String,
     },
-    /// The client cannot be made or used like this.
+    /// The client is misconfigured: it has no endpoints, its key is unusable, or it has no node with the given slot.
     #[error("{0}")]
     Setup(String),
 }
 
-/// Calls to the nodes of one network. Cheap to clone; all clones share their connections.
+/// A client for the nodes of one network. It is cheap to clone, and all clones share their connections.
 ///
-/// Any number of calls may wait at a time: they share one connection to the node that answers.
+/// Any number of requests may be pending at once. They are multiplexed on one connection to each node.
 #[derive(Clone, Debug)]
 pub struct Client(Arc<Inner>);
 
@@ -149,20 +178,20 @@ pub struct Client(Arc<Inner>);
 struct Inner {
     /// Replaced when the client learns a later membership.
     router: RwLock<Arc<Router>>,
-    /// `None` for a client with fixed endpoints. Locked while a later membership is being learned.
+    /// `None` for a client with fixed endpoints. Locked while a later membership is being fetched and verified.
     network: Option<tokio::sync::Mutex<KnownNetwork>>,
-    /// Why the last attempt to learn one failed.
+    /// Why the last attempt to follow a membership change failed.
     not_followed: Mutex<Option<String>>,
 }
 
-/// One call, and where it may go.
+/// A request and its routing options.
 struct Request<'a> {
     call: &'a AnyCall,
-    /// The only node to ask.
+    /// The only node to send it to, if any.
     only: Option<Slot>,
-    /// The transaction, if the call submits one.
+    /// The transaction's id, if the request is a submission.
     transaction: Option<TransactionId>,
-    /// Whether *busy* is an answer, and not a reason to try again.
+    /// Whether a *busy* response is returned to the caller instead of being retried.
     takes_busy: bool,
 }
 
@@ -178,10 +207,12 @@ impl<'a> Request<'a> {
 }
 
 impl Client {
-    /// A client that will speak as `identity`. Connects at the first call.
+    /// Creates a client for fixed endpoints that authenticates as `identity`. It connects on the first request.
+    ///
+    /// This client does not follow the rotation of node keys; see [`Self::for_network`].
     ///
     /// # Errors
-    /// [`ClientError::Setup`] where there is no endpoint or the key does not serve.
+    /// [`ClientError::Setup`] if `endpoints` is empty or the key cannot be used for TLS.
     pub fn new(endpoints: Vec<Endpoint>, identity: &SecretKey, settings: ClientSettings) -> Result<Self, ClientError> {
         Self::with_contacts(endpoints, &[], identity, settings)
     }
@@ -204,7 +235,7 @@ impl Client {
         )
     }
 
-    /// A client that follows the rotation of node keys by itself; see [`KnownNetwork`].
+    /// Creates a client that follows the rotation of node keys automatically; see [`KnownNetwork`].
     ///
     /// # Errors
     /// Like [`Self::new`].
@@ -233,13 +264,15 @@ impl Client {
         })))
     }
 
-    /// Calls nodes in turn, the last good one first, until one answers or `deadline` has passed.
+    /// Sends a request to one node after another until one gives a final response or `deadline` has passed. It starts
+    /// with the leader, if known, or with the last node that worked.
     ///
-    /// An answer that another node might better ([`Answer::Unavailable`]) is returned only when the deadline has
-    /// passed. A submission goes through [`Self::submit`].
+    /// [`ResponseBody::Unavailable`] makes the client try the next node, and is returned only when the client gives up.
+    /// The exceptions are `Invalid` and `NotAllowed`, which are returned at once. Use [`Self::submit`] for
+    /// transactions.
     ///
     /// # Errors
-    /// [`ClientError`], never `Unresolved`.
+    /// Any [`ClientError`] except `Unresolved`.
     pub async fn call(&self, call: Call, deadline: Duration) -> Result<Answer, ClientError> {
         let answer = self.run(Request::new(&AnyCall::Base(call), None), deadline).await?;
         if let Answer::Status(status) = &answer {
@@ -251,19 +284,22 @@ impl Client {
         Ok(answer)
     }
 
-    /// Calls one node, again if its connection breaks, and returns whatever it answers.
+    /// Sends a request to the node in `slot` and returns its first response, even if that is `Unavailable`. Connection
+    /// failures are retried until `deadline`.
     ///
     /// # Errors
-    /// [`ClientError`], never `Unresolved`.
+    /// Any [`ClientError`] except `Unresolved`.
     pub async fn call_node(&self, slot: Slot, call: Call, deadline: Duration) -> Result<Answer, ClientError> {
         self.run(Request::new(&AnyCall::Base(call), Some(slot)), deadline).await
     }
 
-    /// The time of the newest certified block, verified from the genesis. On a network without certificates it is the
-    /// time of the last executed block, on the node's word. Expiry is judged by this time, so if it is ahead of the
-    /// clock, lifetimes must count from it.
+    /// Returns the time of the newest certified block, verified from the genesis.
     ///
-    /// Returns `None` if no node gives it before the deadline, or if the client was not made by [`Self::for_network`].
+    /// On a network without certificates, it is the time of the last executed block, which is not verified.
+    /// Transactions expire by block time, so if it is ahead of the local clock, compute their expiry from it.
+    ///
+    /// Returns `None` if no node gives a valid response before the deadline, or if the client was not created by
+    /// [`Self::for_network`].
     pub async fn chain_time(&self, deadline: Duration) -> Option<TimeMs> {
         let network = self.0.network.as_ref()?.lock().await.clone();
         if network.has_certificates() {
@@ -276,8 +312,9 @@ impl Client {
         }
     }
 
-    /// Waits until DNS has answered for every node's name, or failed, and returns the failures. Call it before asking
-    /// with a short deadline whether nodes are up, or a slow resolver makes them all look down.
+    /// Waits until the DNS lookup of every node's name has finished, and returns the errors.
+    ///
+    /// Call this before a health check with a short deadline. Otherwise a slow resolver makes all nodes appear down.
     pub async fn resolve_names(&self) -> Vec<String> {
         let router = self.router();
         let resolved = join_all(router.nodes.iter().map(|node| first_answer(&node.names))).await;
@@ -287,27 +324,35 @@ impl Client {
             .collect()
     }
 
-    /// Bytes that have arrived on the connection to that node, to tell a slow answer from none.
+    /// Bytes received on the connection to the node in `slot`. Distinguishes a slow response from none.
     pub(crate) fn received_bytes(&self, slot: Slot) -> u64 {
         let router = self.router();
         let node = router.position(slot).and_then(|index| router.nodes.get(index));
         node.map_or(0, Node::received_bytes)
     }
 
-    /// Submits a transaction until it is answered: `Executed`, `Rejected`, or at the deadline `Pending`.
+    /// Submits a transaction and waits up to `deadline` for its outcome.
     ///
-    /// However often it is sent, it is executed at most once, because of its id. A busy network is asked again when
-    /// it says; `Rejected(Busy)` is returned at the deadline.
+    /// The client may send the transaction several times and to several nodes. It is executed at most once, because the
+    /// ledger deduplicates by id. The response is one of:
+    /// - `Executed`: the transaction is committed. Check `outcome`, because it may have failed.
+    /// - `Rejected`: this submission was not accepted. A busy node is retried after the delay that it asks for, so
+    ///   `Rejected(Busy)` is returned only at the deadline.
+    /// - `Pending`: a node accepted the transaction, but had not executed it by the deadline.
+    /// - `Unavailable`: no node could accept the transaction before the deadline.
     ///
     /// # Errors
-    /// [`ClientError::Unresolved`] where a node may have taken it and the deadline has passed; others where none has.
+    /// [`ClientError::Unresolved`] if a node may have accepted the transaction and its outcome is unknown. Any other
+    /// error means that no node has accepted it through this call.
     pub async fn submit(&self, transaction: &SignedTransaction, deadline: Duration) -> Result<Answer, ClientError> {
         self.send(transaction, deadline, false).await
     }
 
-    /// The same, but a busy node's answer is returned at once: for a caller that has a pace of its own.
+    /// Like [`Self::submit`], but returns a busy node's response at once, for callers that handle backpressure
+    /// themselves.
     ///
-    /// That is `Rejected(Busy)` or `Unavailable(Busy)`, and only while no node may have taken the transaction.
+    /// That response is `Rejected(Busy)` or `Unavailable(Busy)`. It is returned only if no node may have accepted the
+    /// transaction.
     ///
     /// # Errors
     /// Like [`Self::submit`].
@@ -315,8 +360,8 @@ impl Client {
         self.send(transaction, deadline, true).await
     }
 
-    /// After how many ms to come again, where the network is so busy that [`Self::offer`] would not even send a
-    /// transaction now. For who has many to offer: it costs next to nothing.
+    /// Returns the milliseconds to wait if the client is throttling, in which case [`Self::offer`] would return *busy*
+    /// without sending anything. The check is local and cheap, so a bulk sender can make it for each transaction.
     #[must_use]
     pub fn busy(&self) -> Option<u64> {
         let router = self.router();
@@ -348,7 +393,7 @@ impl Client {
         answer
     }
 
-    /// Tells the nodes that this client is gone and waits shortly until that has been sent.
+    /// Closes all connections, and waits briefly until the nodes have been notified.
     pub async fn close(&self) {
         let router = self.router();
         for node in &router.nodes {
@@ -361,7 +406,8 @@ impl Client {
         Arc::clone(&self.0.router.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Makes the call. If a node shows another key, tries to learn the new membership and goes on with that.
+    /// Runs a request. If a node presents an unexpected key, tries to update the membership and continues with its
+    /// nodes.
     async fn run(&self, request: Request<'_>, deadline: Duration) -> Result<Answer, ClientError> {
         let until = after(deadline);
         let (mut taken, mut follow_from) = (false, self.0.network.as_ref().map(|_| Instant::now()));
@@ -369,7 +415,7 @@ impl Client {
             let router = self.router();
             let only = request.only.map(|slot| {
                 let node = router.position(slot).and_then(|index| router.nodes.get(index));
-                node.ok_or_else(|| ClientError::Setup(format!("no node with slot {slot} is named")))
+                node.ok_or_else(|| ClientError::Setup(format!("the client has no node with slot {slot}")))
             });
             let only = only.transpose()?;
             let nodes = only.map_or(router.nodes.as_slice(), std::slice::from_ref);
@@ -405,7 +451,8 @@ impl Client {
         attempts.give_up(key)
     }
 
-    /// Asks the nodes that showed another key to prove a later membership. Returns whether `outdated` was replaced.
+    /// Asks the nodes that presented an unexpected key to prove a later membership. Returns whether `outdated` was
+    /// replaced.
     async fn follow(&self, outdated: &Arc<Router>) -> bool {
         let Some(network) = &self.0.network else { return false };
         let mut network = network.lock().await;

@@ -1,7 +1,7 @@
-//! Keeps one node as a client sees it: its address, and the link to it if there is one.
+//! The client's state for one node: its addresses, its connection and its throttle.
 //!
-//! Invariants: at most one link at a time, and one attempt to make one; whoever waited for an attempt that failed
-//! takes its failure and does not repeat it, so ten thousand callers cost one connection timeout.
+//! Invariant: there is at most one connection and one connection attempt at a time. Callers that waited for a failed
+//! attempt share its error instead of repeating it, so any number of callers costs one connect timeout.
 
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
@@ -19,44 +19,44 @@ use crate::client_protocol::{Answer, AnyCall, CLIENT_ALPN_2, Call, CloseCode, Re
 use crate::limits::RETRY_AFTER_MS;
 use crate::network::identity::protocol;
 
-/// Why a node gave no answer.
+/// Why an attempt at one node got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
-    /// It closed the connection and said why.
+    /// The node closed the connection with this code.
     #[error("closed the connection: {}", .0.meaning())]
     Closed(CloseCode),
-    /// What came was not the protocol.
+    /// The node and the client disagree about the protocol.
     #[error("does not speak this protocol: {0}")]
     Protocol(String),
-    /// The node at this address showed another key than the expected one.
+    /// The node at this address presented this key instead of the expected one.
     #[error("it has another key than expected, {1}")]
     OtherKey(SocketAddr, PublicKey),
-    /// It is connected, but has sent no part of an answer for this long.
-    #[error("no answer within {0:.1?}")]
+    /// The node is connected, but has sent no part of a response for this long.
+    #[error("no response within {0:.1?}")]
     Quiet(Duration),
-    /// It could not be reached, or went away, or is silent.
+    /// The node could not be reached, or the connection was lost.
     #[error("{0}")]
     Unreachable(String),
 }
 
-/// A call as it is sent, however often.
+/// A request that is encoded once for all its attempts.
 #[derive(Debug)]
 pub(crate) struct Encoded {
     bytes: Vec<u8>,
-    /// Whether a long silence is a part of the call.
+    /// Whether it is a long poll, to which the request timeout does not apply.
     patient: bool,
-    /// Whether it brings a transaction.
+    /// Whether it submits a transaction.
     submits: bool,
     /// Whether only a node that speaks `quipu-client/2` can decode it.
     is_extended: bool,
-    /// What it does where too many wait for this node already.
+    /// What to do if too many requests to the node are in flight.
     turn: Turn,
     /// Multiplies the request timeout.
     patience: u32,
 }
 
 impl Encoded {
-    /// `takes_busy`: whoever calls would rather hear *busy* than wait here.
+    /// If `takes_busy` is set, the request gets a *busy* response instead of waiting for a free slot.
     pub(crate) fn new(call: &AnyCall, takes_busy: bool) -> Self {
         Self {
             bytes: call.encode(),
@@ -64,7 +64,7 @@ impl Encoded {
             submits: matches!(call, AnyCall::Base(Call::Submit { .. })),
             is_extended: matches!(call, AnyCall::Extended(_)),
             turn: match call {
-                // Who asks who leads must not wait behind those who would go there.
+                // Leader discovery must not queue behind the requests that it would redirect.
                 AnyCall::Base(Call::Status) => Turn::Passes,
                 _ if takes_busy => Turn::Leaves,
                 _ => Turn::Waits,
@@ -73,19 +73,19 @@ impl Encoded {
         }
     }
 
-    /// Doubles the request timeout. Called when every node has been tried: an answer may simply take longer.
+    /// Doubles the request timeout. Called after every node has been tried, because the response may simply be slow.
     pub(crate) const fn wait_longer(&mut self) {
         self.patience = self.patience.saturating_mul(2);
     }
 }
 
-/// See the module.
+/// One node as the client sees it. It connects on demand.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) endpoint: Endpoint,
     /// Every `host:port` to try, the endpoint's first.
     pub(super) names: Vec<String>,
-    /// Where the last dial met another key, and that key.
+    /// The address at which a connection attempt last found an unexpected key, and that key.
     pub(crate) other_key: Mutex<Option<(SocketAddr, PublicKey)>>,
     link: RwLock<Option<Arc<Link>>>,
     throttle: Throttle,
@@ -93,7 +93,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// A node that is looked for at `overrides` first, and then at the address of `endpoint`.
+    /// Creates a node that is dialled at `overrides` first, and then at the address of `endpoint`.
     pub(crate) fn new(mut endpoint: Endpoint, overrides: Vec<String>) -> Self {
         let mut names = overrides;
         if !names.contains(&endpoint.address) {
@@ -110,9 +110,9 @@ impl Node {
         }
     }
 
-    /// Calls this node once; `sent` becomes true when the node may have taken the call.
+    /// Makes one attempt at this node. Sets `sent` once the node may have received the request.
     ///
-    /// A busy node is spared some transactions: they are answered as it would.
+    /// While the node is overloaded, the throttle answers some submissions locally with *busy*.
     pub(crate) async fn call(&self, dialler: &Dialler, call: &Encoded, sent: &AtomicBool) -> Result<Answer, Failure> {
         if !call.submits {
             return self.send(dialler, call, sent).await;
@@ -128,7 +128,7 @@ impl Node {
     async fn send(&self, dialler: &Dialler, call: &Encoded, sent: &AtomicBool) -> Result<Answer, Failure> {
         let link = match self.live() {
             Some(link) => link,
-            // Aside, so that the many calls that need no connection do not carry the room for making one.
+            // Boxed, so that the large connect future does not enlarge the future of every request.
             None => Box::pin(self.link(dialler)).await?,
         };
         if call.is_extended && protocol(&link.connection).as_deref() != Some(CLIENT_ALPN_2) {
@@ -145,12 +145,12 @@ impl Node {
             Err(LinkError::Gone) => Err(match (link.broken(), link.connection.close_reason()) {
                 (Some(detail), _) => Failure::Protocol(detail),
                 (None, Some(reason)) => failure(&reason),
-                (None, None) => Failure::Unreachable("the connection ended".to_owned()),
+                (None, None) => Failure::Unreachable("the connection was closed".to_owned()),
             }),
         }
     }
 
-    /// The link in use, or a new one.
+    /// Returns the open connection, or makes a new one.
     async fn link(&self, dialler: &Dialler) -> Result<Arc<Link>, Failure> {
         if let Some(link) = self.live() {
             return Ok(link);
@@ -182,23 +182,23 @@ impl Node {
         }
     }
 
-    /// After how many ms to come again, where it is to be spared any transaction now.
+    /// The milliseconds to wait, if the node is connected and the throttle would reject a submission now.
     pub(crate) fn busy(&self) -> Option<u64> {
         let refuses = self.throttle.refuses(Instant::now().into_std());
         refuses.filter(|_| self.is_connected())
     }
 
-    /// Bytes that have arrived on the link in use.
+    /// Bytes received on the open connection, or 0 if there is none.
     pub(crate) fn received_bytes(&self) -> u64 {
         self.live().map_or(0, |link| link.connection.stats().udp_rx.bytes)
     }
 
-    /// Whether there is a link to it.
+    /// Whether there is an open connection.
     pub(crate) fn is_connected(&self) -> bool {
         self.live().is_some()
     }
 
-    /// Makes a link to it where there is none; whether there is one then.
+    /// Connects if necessary, and returns whether the node is connected.
     pub(crate) async fn connect(&self, dialler: &Dialler) -> bool {
         self.link(dialler).await.is_ok()
     }
@@ -208,7 +208,7 @@ impl Node {
         link.as_ref().filter(|link| !link.is_gone()).cloned()
     }
 
-    /// Lets go of the link.
+    /// Drops this node's reference to its connection.
     pub(crate) fn forget(&self) {
         *self.link.write().unwrap_or_else(PoisonError::into_inner) = None;
     }

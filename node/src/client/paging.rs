@@ -76,7 +76,7 @@ pub enum ReadError {
     HeightUnavailable {
         /// The height of the first page.
         height: Height,
-        /// The last answer of a node.
+        /// The last response of a node.
         cause: Unavailable,
     },
     /// The responding node has not executed the requested block.
@@ -87,7 +87,7 @@ pub enum ReadError {
         /// The last block that the node has executed.
         executed: Height,
     },
-    /// The answer is of the wrong kind or height, or its cursor does not advance.
+    /// The response has the wrong type or height, or its cursor does not advance.
     #[error("the node sent a page that does not match the request")]
     Mismatch,
 }
@@ -209,7 +209,7 @@ impl Client {
     }
 
     /// Requests one page. If a local read reaches a node that lags behind `resumed_at`, it is repeated as a
-    /// linearizable read, for which that node catches up or another one answers.
+    /// linearizable read, for which that node catches up or another one responds.
     async fn page(
         &self,
         call: impl Fn(Consistency) -> AnyCall,
@@ -229,7 +229,7 @@ impl Client {
     }
 }
 
-/// The request for one page. A plain prefix scan uses [`Call::Scan`], which every node understands.
+/// The request for one page. A plain prefix scan uses [`RequestBody::Scan`], which every node understands.
 fn scan_call(
     range: &KeyRange,
     after: Option<&[u8]>,

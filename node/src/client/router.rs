@@ -1,4 +1,4 @@
-//! Sends a call to one node after another until it is answered, and remembers which node to ask first.
+//! Request routing: failover from node to node, backoff, and the choice of the node to try first.
 
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
@@ -19,19 +19,19 @@ use crate::client_protocol::{Answer, AnyCall, Call};
 use crate::network::dial::jittered;
 use crate::network::resolve::pending_error;
 
-/// Pause after every node has been asked in vain; it doubles.
+/// Initial backoff after a round in which every node failed. It doubles with each round.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
-/// Candidates that are dialled where no connection is there yet.
+/// Number of nodes that are dialled concurrently if the preferred node is not connected.
 const CANDIDATES: usize = 3;
-/// How much later each of them is dialled than the one before it.
+/// Delay between the starts of those connection attempts.
 const STAGGER: Duration = Duration::from_millis(75);
-/// Longest pause.
+/// Upper limit of the backoff.
 const LAST_PAUSE: Duration = Duration::from_millis(400);
-/// So long after calls had to go elsewhere, the client asks who leads.
+/// Delay between a failover and the search for the leader.
 const COME_BACK: Duration = Duration::from_secs(1);
-/// How long that question may take where everybody is busy.
+/// Deadline of the status request that finds the leader. It allows for overloaded nodes.
 const ASK_WHO_LEADS: Duration = Duration::from_secs(5);
-/// A deadline that the clock cannot hold is this far.
+/// Replaces a deadline that would overflow `Instant`.
 const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The nodes of one membership, and the connections to them.
@@ -42,25 +42,26 @@ pub(super) struct Router {
     pub(super) dialler: Arc<Dialler>,
     /// The client's own key.
     pub(super) key: PublicKey,
-    /// Index of the node to ask first: the leader if one was named, else the last that was not left.
+    /// Index of the node to try first: the leader if a node has reported one, otherwise the target of the last
+    /// failover.
     pub(super) preferred: AtomicUsize,
-    /// Whether calls had to go to another node than the preferred one, and nobody looks for the leader yet.
+    /// Whether requests have failed over and no search for the leader has been scheduled yet.
     pub(super) strayed: AtomicBool,
 }
 
-/// Why a call has no answer.
+/// Why routing ended without a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unanswered {
-    /// The deadline has passed, or no node will ever answer.
+    /// The deadline has passed, or retrying is pointless.
     GaveUp,
-    /// A node has shown another key, and the caller wanted to hear of that.
+    /// A node presented an unexpected key, and the caller asked to be told.
     KeysChanged,
 }
 
 impl Router {
     pub(super) fn new(nodes: Vec<Node>, dialler: Arc<Dialler>, key: PublicKey) -> Result<Self, ClientError> {
         if nodes.is_empty() {
-            return Err(ClientError::Setup("no node is named to connect to".to_owned()));
+            return Err(ClientError::Setup("the client has no nodes to connect to".to_owned()));
         }
         Ok(Self {
             nodes,
@@ -71,31 +72,32 @@ impl Router {
         })
     }
 
-    /// Calls the first node, and returns whatever it answers.
+    /// Sends the request to the first node, and returns its first response.
     pub(super) async fn call_first(&self, call: &AnyCall, deadline: Duration) -> Result<Answer, ClientError> {
         let node = self.nodes.first();
-        let node = node.ok_or_else(|| ClientError::Setup("no node is named to connect to".to_owned()))?;
+        let node = node.ok_or_else(|| ClientError::Setup("the client has no nodes to connect to".to_owned()))?;
         let mut attempts = Attempts::new(std::iter::once(&node.endpoint), None);
         let answer = self.at_one(node, call, &mut attempts, after(deadline), None).await;
         answer.or_else(|_| attempts.give_up(self.key))
     }
 
-    /// Whether a call should stop to follow a change of keys: a node has shown another one, and `from` has come.
+    /// Whether a request should stop to follow a key rotation: a node has presented an unexpected key, and the time
+    /// `from` has been reached.
     fn should_follow(&self, from: Option<Instant>) -> bool {
         let has = |node: &Node| node.other_key.lock().unwrap_or_else(PoisonError::into_inner).is_some();
         from.is_some_and(|from| from <= Instant::now()) && self.nodes.iter().any(has)
     }
 
-    /// The addresses at which nodes have shown another key, with that key.
+    /// Returns and clears the addresses at which nodes presented an unexpected key, with those keys.
     pub(super) fn take_other_keys(&self) -> Vec<(SocketAddr, PublicKey)> {
         let take = |node: &Node| node.other_key.lock().unwrap_or_else(PoisonError::into_inner).take();
         self.nodes.iter().filter_map(take).collect()
     }
 
-    /// Asks one node after another, the preferred one first. From `follow_from` on, it stops if keys have changed.
+    /// Tries one node after another, the preferred one first. From `follow_from` on, a key mismatch stops it.
     ///
-    /// Only who leaves a node moves the mark: many calls are under way at a time, and an answer that comes late says
-    /// nothing of whom to ask now.
+    /// Only a failover changes the preferred node, not a success: many requests run concurrently, and a late response
+    /// says nothing about which node is best now.
     pub(super) async fn in_turn(
         &self,
         call: &AnyCall,
@@ -154,9 +156,10 @@ impl Router {
         }
     }
 
-    /// Whom to ask first where `preferred` is not connected: the first of a few that lets us connect.
+    /// Chooses the node to start with if `preferred` is not connected: the first of a few staggered attempts to
+    /// succeed.
     ///
-    /// A node that is away then costs a moment, not the whole wait for a connection.
+    /// A node that is down then costs [`DIAL_STAGGER`] instead of a whole connect timeout.
     async fn first(&self, preferred: usize, until: Instant) -> usize {
         let candidates = (preferred..self.nodes.len()).chain(0..preferred).take(CANDIDATES);
         let mut delay = Duration::ZERO;
@@ -188,7 +191,7 @@ impl Router {
         timeout_at(until, fastest).await.ok().flatten().unwrap_or(preferred)
     }
 
-    /// Asks one node until it answers.
+    /// Retries one node until it responds.
     pub(super) async fn at_one(
         &self,
         node: &Node,
@@ -223,14 +226,15 @@ impl Router {
         }
     }
 
-    /// One attempt, if the deadline leaves time for it, and whether the call was sent in it.
+    /// Makes one attempt. Returns whether the request was sent, and the result, which is `None` if the deadline passed.
     async fn ask(&self, node: &Node, call: &Encoded, until: Instant) -> (bool, Option<Result<Answer, Failure>>) {
         let sent = AtomicBool::new(false);
         let result = timeout_at(until, node.call(&self.dialler, call, &sent)).await.ok();
         (sent.load(Ordering::Relaxed), result)
     }
 
-    /// Calls go to another node from now on. Where many leave one at the same time, only the first moves the mark.
+    /// Makes `other` the preferred node if `index` still is. Of many concurrent failovers, only the first has an
+    /// effect.
     fn leave(&self, index: usize, other: usize) {
         let moved = self
             .preferred
@@ -244,8 +248,8 @@ impl Router {
         self.nodes.iter().position(|node| node.endpoint.slot == slot)
     }
 
-    /// Asks who leads and connects there; the calls that go elsewhere meanwhile do not wait for that. None where that
-    /// must be tried again.
+    /// Finds the leader, connects to it and makes it the preferred node. Other requests do not wait for this. Returns
+    /// `None` if it must be retried.
     async fn return_to_leader(&self) -> Option<()> {
         let mut attempts = Attempts::new(self.nodes.iter().map(|node| &node.endpoint), None);
         let answer = self
@@ -253,7 +257,7 @@ impl Router {
             .await
             .ok()?;
         let Answer::Status(status) = answer else { return None };
-        // It may be none of those that this client was given.
+        // The leader may not be among this client's nodes.
         if let Some(leader) = self.position(status.leader?) {
             let connected = self.nodes.get(leader)?.connect(&self.dialler).await;
             connected.then(|| self.preferred.store(leader, Ordering::Relaxed))?;
@@ -262,8 +266,10 @@ impl Router {
     }
 }
 
-/// Finds the leader again after a while. Any node answers, but one that does not lead checks each transaction only to
-/// pass it on: did the clients of a busy or a far leader stay elsewhere, everybody would work twice.
+/// Switches back to the leader some time after a failover.
+///
+/// Any node accepts transactions, but a follower validates each one only to forward it. If the clients of a busy or
+/// distant leader stayed on followers, the network would do that work twice.
 pub(super) async fn come_back(router: Weak<Router>) {
     sleep(COME_BACK).await;
     if let Some(router) = router.upgrade()
@@ -273,7 +279,7 @@ pub(super) async fn come_back(router: Weak<Router>) {
     }
 }
 
-/// That point in time.
+/// The instant at which `deadline` from now expires.
 pub(super) fn after(deadline: Duration) -> Instant {
     let now = Instant::now();
     now.checked_add(deadline)
@@ -281,7 +287,7 @@ pub(super) fn after(deadline: Duration) -> Instant {
         .unwrap_or(now)
 }
 
-/// Waits about that long, unless the deadline comes first.
+/// Sleeps for `pause` with jitter. Fails if the deadline comes first.
 async fn rest(pause: Duration, until: Instant) -> Result<(), Unanswered> {
     timeout_at(until, sleep(jittered(pause)))
         .await

@@ -1,10 +1,13 @@
-//! Keeps how many transactions a client sends to a busy node: as many as that one finishes, and a few more.
+//! Client-side throttling of submissions to an overloaded node.
 //!
-//! To refuse a transaction costs both sides a good part of what it costs to order one. Were all of them still sent to a
-//! node that has too many, refusals would take the time in which it could serve. So while it refuses, each that it
-//! finishes makes room for the next, and the rest hears *busy* here, at no cost to anybody (the idea is the adaptive
-//! throttling of *Site Reliability Engineering*, chapter 21). Invariants: a node that refuses nothing is never spared;
-//! one that refuses is always asked for a little more than it takes, so that it never waits for work.
+//! Rejecting a transaction costs both sides a large part of what ordering it costs. If the client kept sending
+//! everything, the node would spend its time on rejections. So while a node responds with *busy*, each submission that
+//! it completes earns a credit for the next, and the client answers the rest with *busy* locally. The idea is the
+//! adaptive throttling of *Site Reliability Engineering*, chapter 21.
+//!
+//! Invariants:
+//! - A node that never responds with *busy* is never throttled.
+//! - A throttled node is sent slightly more than it completes, so that it is never idle.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -12,38 +15,38 @@ use std::time::{Duration, Instant};
 use crate::client_protocol::{Answer, Rejection};
 use crate::limits::RETRY_AFTER_MS;
 
-/// A node that has refused nothing for so long is not busy any more.
+/// Throttling ends when the node has not responded with *busy* for this long.
 const CALM: Duration = Duration::from_secs(1);
-/// Of so many that the node finishes, one makes room for two.
+/// One in this many completions earns an extra credit.
 const GROWTH: u32 = 8;
-/// Room after the first refusal: it may have been a chance one.
+/// Credits after the first *busy* response, which may have been a one-off.
 const FIRST_ROOM: u32 = 8;
-/// Most room that is kept for later: what a node finishes comes in blocks.
+/// Maximum number of saved credits. Completions arrive in bursts, one for each block.
 const MOST_ROOM: u32 = 4_096;
-/// Whatever was lost on its way, one is let through this often.
+/// One submission is let through at this interval even without credits, in case responses were lost.
 const PROBE: Duration = Duration::from_millis(RETRY_AFTER_MS);
 
-/// See the module.
+/// The throttle for one node. It holds `None` while the node is not overloaded.
 #[derive(Debug, Default)]
 pub(super) struct Throttle(Mutex<Option<Busy>>);
 
-/// A node that has refused a transaction not long ago.
+/// The state for a node that has recently responded with *busy*.
 #[derive(Debug)]
 struct Busy {
-    /// When it last did.
+    /// When the node last responded with *busy*.
     refused: Instant,
-    /// What it said: come again after so many ms.
+    /// The retry delay that the node asked for.
     retry_after_ms: u64,
-    /// How many may be sent now.
+    /// How many submissions may be sent now.
     room: u32,
-    /// How many it has finished, up to [`GROWTH`].
+    /// Completions since the last extra credit; below [`EXTRA_CREDIT_EVERY`].
     finished: u32,
-    /// When one was last let through without room.
+    /// When a submission was last let through without a credit.
     probed: Instant,
 }
 
 impl Throttle {
-    /// Whether a transaction may be sent; if not, the answer to it.
+    /// Takes permission to send one submission, or returns the *busy* response to give instead.
     pub(super) fn pass(&self, now: Instant) -> Result<(), Answer> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(busy) = &mut *state else { return Ok(()) };
@@ -61,14 +64,14 @@ impl Throttle {
         Ok(())
     }
 
-    /// After how many ms to come again, where none may be sent now. To ask takes no room.
+    /// The milliseconds to wait, if no submission may be sent now. Does not consume a credit.
     pub(super) fn refuses(&self, now: Instant) -> Option<u64> {
         let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let busy = state.as_ref().filter(|busy| busy.refuses(now));
         busy.map(|busy| busy.retry_after_ms)
     }
 
-    /// What the node said to one that was sent.
+    /// Records the node's response to a submission.
     pub(super) fn answered(&self, answer: &Answer, now: Instant) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match (answer, &mut *state) {
@@ -101,7 +104,7 @@ impl Busy {
         self.room == 0 && !probes && !self.is_over(now)
     }
 
-    /// One is finished: that makes room for the next, and now and then for one more.
+    /// Adds a credit for a completed submission, and periodically an extra one.
     fn finish(&mut self) {
         self.finished = self.finished.saturating_add(1);
         let mut room = 1_u32;
@@ -123,8 +126,8 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
     const BUSY: Answer = Answer::Rejected(Rejection::Busy { retry_after_ms: 70 });
 
-    /// A node that finishes `rate` transactions in a ms and has room for `queue`; how many were offered, sent, finished
-    /// and refused by it, when `offered` come in each ms.
+    /// Simulates `ms` milliseconds of a node that completes `rate` transactions per ms and queues up to `queue`, while
+    /// the client offers `offered` per ms. Returns how many were sent, completed and rejected by the node.
     fn offer(offered: u32, rate: usize, queue: usize, ms: u32) -> [usize; 3] {
         let (throttle, begun) = (Throttle::default(), Instant::now());
         let mut waiting = VecDeque::new();

@@ -1,9 +1,10 @@
-//! Calls that were added after `quipu-client/1`. [`Call`] cannot gain variants, because applications match on it.
+//! Requests that were added after `quipu-client/1`. [`RequestBody`] cannot gain variants, because applications match on
+//! it.
 //!
 //! A client offers both ALPNs, and the node picks the newest that it knows. `quipu-client/2` is `/1` with one more kind
-//! of request: its number, the byte [`EXTENSION_TAG`] in place of the variant of [`Call`], and an [`ExtendedCall`].
-//! A client sends that only if `/2` was negotiated, because a node closes a connection on a request that it cannot
-//! decode. For the same reason, a variant that is added after a release needs a further ALPN.
+//! of request: its number, the byte [`EXTENSION_TAG`] in place of the variant of [`RequestBody`], and an
+//! [`ExtendedRequestBody`]. A client sends that only if `/2` was negotiated, because a node closes the connection on a
+//! request that it cannot decode. For the same reason, a variant that is added after a release needs another ALPN.
 
 use quipu_crypto::id::Height;
 use quipu_ledger::codec::{self, DecodeError};
@@ -13,16 +14,16 @@ use serde_bytes::ByteBuf;
 
 use super::{Call, Consistency, MAX_REQUEST_BYTES, Request};
 
-/// ALPN of client connections that also carry [`ExtendedCall`].
+/// ALPN of client connections that also carry [`ExtendedRequestBody`].
 pub const CLIENT_ALPN_2: &[u8] = b"quipu-client/2";
-/// Marks an extended request. No variant of [`Call`] has this index.
+/// Marks an extended request. No variant of [`RequestBody`] has this index.
 const EXTENSION_TAG: u8 = 0x7f;
 
-/// A request that needs [`CLIENT_ALPN_2`]. Like every call, it is safe to send twice.
+/// A request that needs [`CLIENT_ALPN_2`]. Like every request, it is safe to send twice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ExtendedCall {
-    /// Like [`Call::Scan`] and with the same answers, but with an end key and in either direction.
+    /// Like [`RequestBody::Scan`] and with the same responses, but with an end key and in either direction.
     ScanRange {
         /// The keys to list, and their order.
         range: KeyRange,
@@ -37,7 +38,7 @@ pub enum ExtendedCall {
     },
 }
 
-/// A call of either version of the protocol.
+/// A request body of either protocol version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AnyCall {
     Base(Call),
@@ -53,7 +54,7 @@ impl AnyCall {
         }
     }
 
-    /// Reads a request, and returns its number and its call.
+    /// Decodes a request into its number and its body.
     pub(crate) fn decode_request(bytes: &[u8]) -> Result<(u64, Self), DecodeError> {
         match codec::decode(bytes, MAX_REQUEST_BYTES) {
             Ok(Request { number, call }) => Ok((number, Self::Base(call))),
@@ -64,7 +65,7 @@ impl AnyCall {
         }
     }
 
-    /// Whether the call may wait long for something to happen.
+    /// Whether the request is a long poll.
     pub(crate) const fn waits(&self) -> bool {
         matches!(self, Self::Base(call) if call.waits())
     }

@@ -1,72 +1,75 @@
-//! Keeps why a client does not get what it asked for: each reason with its sentence, and a stable code where programs
-//! act on it. Invariant: enums grow only at the end.
+//! The errors that a node returns to clients. Those that programs act on have a stable code as well as a message.
+//!
+//! Invariant: enum variants are only appended, because their index is their encoding.
 
 use quipu_crypto::id::{Height, NetworkId, TimeMs};
 use quipu_ledger::operation::Namespace;
 use serde::{Deserialize, Serialize};
 
-/// Why a transaction was refused at the door. Each has a stable code.
+/// Why a node did not admit a transaction. Each variant has a stable [code](Self::code).
+///
+/// Only `Busy` is worth retrying unchanged right away.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
-    /// Longer than `ledger::limits::MAX_TRANSACTION_BYTES`.
+    /// The transaction is longer than `quipu_ledger::limits::MAX_TRANSACTION_BYTES`.
     #[error("the transaction has {length} bytes, at most {cap} are allowed")]
     TooLarge {
-        /// Length given.
+        /// The transaction's length, in bytes.
         length: u64,
-        /// Longest allowed.
+        /// The maximum length, in bytes.
         cap: u64,
     },
-    /// Not a transaction.
+    /// The bytes cannot be decoded as a signed transaction.
     #[error("not a transaction: {0}")]
     Malformed(String),
-    /// For another network.
-    #[error("the transaction is for network {given}, this is {here}")]
+    /// The transaction was signed for another network.
+    #[error("the transaction is for network {given}, but this is network {here}")]
     WrongNetwork {
-        /// In the transaction.
+        /// The network id in the transaction.
         given: NetworkId,
-        /// This one.
+        /// The id of the node's network.
         here: NetworkId,
     },
-    /// The last block's time, or the node's clock, has reached its expiry.
-    #[error("the transaction expired at {expires_at} ms, it is {now} ms")]
+    /// The last block's time, or the node's clock, has reached the transaction's expiry.
+    #[error("the transaction expired at {expires_at} ms; the current time is {now} ms")]
     Expired {
-        /// In the transaction.
+        /// The transaction's expiry.
         expires_at: TimeMs,
-        /// Now.
+        /// The time that the node compared it with.
         now: TimeMs,
     },
-    /// Expires later than the network allows.
-    #[error("the transaction expires at {expires_at} ms, at most {latest} ms is allowed now")]
+    /// The transaction's expiry is further in the future than the network allows.
+    #[error("the transaction expires at {expires_at} ms, but the latest expiry allowed now is {latest} ms")]
     ExpiryTooFar {
-        /// In the transaction.
+        /// The transaction's expiry.
         expires_at: TimeMs,
-        /// Latest allowed.
+        /// The latest expiry that is currently allowed.
         latest: TimeMs,
     },
     /// The sender is not in the membership.
     #[error("the sender is not a member of this network")]
     UnknownMember,
-    /// The sender may not write there.
-    #[error("operation {operation}: the sender may not write in namespace '{namespace}', or there is none")]
+    /// The sender may not write to a namespace, or the namespace does not exist.
+    #[error("operation {operation}: the sender may not write in namespace '{namespace}', or it does not exist")]
     NotPermitted {
-        /// Index of the operation.
+        /// The index of the operation, from 0.
         operation: u32,
-        /// Where.
+        /// The namespace of that operation.
         namespace: Namespace,
     },
-    /// The signature is not the sender's.
-    #[error("the signature is not the sender's")]
+    /// The signature does not verify with the sender's key.
+    #[error("the signature does not match the sender's key")]
     BadSignature,
-    /// Too much is waiting; nothing was done.
+    /// The node is overloaded and did not accept the transaction. Retry later.
     #[error("the node is busy, try again in {retry_after_ms} ms")]
     Busy {
-        /// When to try again, ms.
+        /// How long to wait before retrying, in milliseconds.
         retry_after_ms: u64,
     },
 }
 
 impl Rejection {
-    /// Stable code, as the command line prints it.
+    /// The stable code of this error, as the CLI and the HTTP API report it.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -83,46 +86,46 @@ impl Rejection {
     }
 }
 
-/// Why a change of membership did not begin. Each has a stable code.
+/// Why a membership change did not begin. Each variant has a stable [code](Self::code).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ChangeRefusal {
-    /// Only the leader begins one.
-    #[error("this node does not lead")]
+    /// Only the leader can start a change.
+    #[error("this node is not the leader")]
     NotLeader,
-    /// The leader has just begun to lead, or waits for the last change to be committed.
+    /// The leader was just elected, or is waiting for the previous change to commit. Retry shortly.
     #[error("the leader is not ready for a change of membership; try again in a moment")]
     NotYet,
-    /// One change at a time.
-    #[error("the change that began in block {begun} has not ended; wait for it")]
+    /// Another change is in progress. Only one can run at a time.
+    #[error("the membership change that began in block {begun} is still in progress; wait until it has finished")]
     UnderWay {
-        /// Where it began.
+        /// The height of the block in which the other change began.
         begun: Height,
     },
-    /// The request breaks a rule of the ledger.
+    /// The request is malformed or violates a rule of the ledger.
     #[error("{0}")]
     Invalid(String),
-    /// Who is to vote must have kept up with the chain for a while.
+    /// A node that would become a voter has not been caught up for long enough.
     #[error("node '{node}' has not kept up with the chain: add it as a learner, let it catch up, then promote it")]
     Behind {
-        /// Its name.
+        /// The name of the lagging node.
         node: String,
     },
-    /// Those who answer now could not decide any more.
-    #[error("of {voters} voters {need} must answer, and {answering} do; silent: {}", silent.join(", "))]
+    /// The voters that are reachable now would not form a quorum.
+    #[error("a quorum needs {need} of {voters} voters, but only {answering} responded; not responding: {}", silent.join(", "))]
     NoQuorum {
-        /// Of the membership now, or of the one asked for.
+        /// The number of voters in the current or the requested membership, whichever lacks a quorum.
         voters: u32,
-        /// A majority of them.
+        /// The quorum size: a majority of `voters`.
         need: u32,
-        /// How many the leader hears.
+        /// The number of those voters that are responding to the leader.
         answering: u32,
-        /// The names of the others.
+        /// The names of the voters that are not responding.
         silent: Vec<String>,
     },
 }
 
 impl ChangeRefusal {
-    /// Stable code, as the command line prints it.
+    /// The stable code of this error, as the CLI prints it.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -136,54 +139,54 @@ impl ChangeRefusal {
     }
 }
 
-/// Why a call could not be answered now.
+/// Why a node could not serve a request. Another node, or a later attempt, can often serve it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Unavailable {
-    /// No leader could confirm the read in time, or this node did not catch up with what the leader confirmed.
+    /// No leader confirmed a linearizable read in time, or this node did not catch up with the confirmed height.
     #[error("the read was not confirmed in time: there is no leader, or this node is behind")]
     NoLeader,
-    /// The node is stopping.
+    /// The node is shutting down.
     #[error("the node is stopping")]
     Stopping,
-    /// Too many calls wait.
-    #[error("too many calls wait at this node")]
+    /// The node has too many pending requests.
+    #[error("this node has too many pending requests")]
     Busy,
     /// The node's store could not be read.
     #[error("the node could not read its store: {0}")]
     Store(String),
-    /// The call is out of bounds.
-    #[error("the call is not valid: {0}")]
+    /// The request is invalid or exceeds a limit.
+    #[error("the request is not valid: {0}")]
     Invalid(String),
-    /// The node takes no blocks until its disk has room; nothing was done.
-    #[error("disk full on {node}: it takes no transactions until there is room")]
+    /// The node accepts no blocks until disk space is freed. The request had no effect.
+    #[error("disk full on {node}: it accepts no transactions until space is freed")]
     DiskFull {
-        /// Its name.
+        /// The name of the node.
         node: String,
     },
-    /// Only the leader can do this; ask another node.
-    #[error("this node does not lead")]
+    /// Only the leader can serve this request. Try another node.
+    #[error("this node is not the leader")]
     NotLeader,
-    /// The node was removed from the network, or has yet to learn that it was added: what it has is old.
-    #[error("this node is no member of the network, as far as its copy of the chain reaches")]
+    /// The node was removed from the network, or has not yet learned that it was added, so its data is stale.
+    #[error("this node is not a member of the network, according to its copy of the chain")]
     NotAMember,
-    /// Only one key may ask this of the node, and the caller has shown another.
-    #[error("only the administrator of organisation '{organisation}', which runs {node}, may ask this of it")]
+    /// Only the administrator of the node's organisation may send this request, and the client has another key.
+    #[error("only the administrator of organisation '{organisation}', which runs {node}, may send this request")]
     NotAdministrator {
-        /// The node's name.
+        /// The name of the node.
         node: String,
-        /// Who runs it.
+        /// The organisation that runs the node.
         organisation: String,
     },
-    /// The caller may not ask for this.
-    #[error("only the administrator of an organisation may ask for this")]
+    /// Only an organisation's administrator may send this request.
+    #[error("only the administrator of an organisation may send this request")]
     NotAllowed,
-    /// The node did not see that part of the chain, or has pruned it: others may know more.
-    #[error("this node does not know what happened before block {from}")]
+    /// The node has pruned that part of the chain or has not fetched it yet. Another node may have it.
+    #[error("this node does not have the chain before block {from}")]
     NotKnownHere {
-        /// From here on it knows everything.
+        /// The node has every block from this height on.
         from: Height,
     },
-    /// Only nodes of the network may ask for this.
-    #[error("only nodes of the network may ask for this")]
+    /// Only nodes of the network may send this request.
+    #[error("only nodes of the network may send this request")]
     NotANode,
 }

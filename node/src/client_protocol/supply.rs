@@ -1,53 +1,53 @@
-//! Keeps what a node asks of others that did not see the whole chain, and what it gets.
+//! Requests and responses for state sync and backfill, which a node sends when it lacks part of the chain.
 //!
-//! Invariant: nothing in an answer is to be believed: `quipu_ledger::snapshot` judges all of it.
+//! Responses are untrusted. The ledger's snapshot code verifies all of their content.
 
 use quipu_crypto::hash::{HASH_LENGTH, Hash};
 use quipu_crypto::id::Height;
 use quipu_ledger::snapshot::{HeaderRun, PastBlock, SignedManifest};
 use serde::{Deserialize, Serialize};
 
-/// What is wanted.
+/// A request for state-sync or backfill data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SupplyCall {
-    /// The manifest of a state image, which is taken where there is none.
+    /// Requests the manifest of a state snapshot. The node takes a snapshot if it has none.
     Image,
-    /// A chunk of that image.
+    /// Requests one chunk of that snapshot.
     Chunk {
-        /// Its hash.
+        /// The chunk's hash, from the manifest.
         hash: Hash,
     },
-    /// Headers, up to one that is shown to be final.
+    /// Requests consecutive headers, up to one whose finality the response proves.
     Headers {
-        /// The first.
+        /// The height of the first header.
         first: Height,
     },
-    /// Blocks and their results, as many as fit, the last one first.
+    /// Requests blocks with their results, from `last` downwards, as many as fit into one response.
     Blocks {
-        /// The lowest that is wanted.
+        /// The lowest height wanted.
         first: Height,
-        /// The highest.
+        /// The highest height wanted.
         last: Height,
     },
 }
 
-/// What there is.
+/// The response to a [`SyncRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Supply {
-    /// To `Image`.
+    /// Response to `Image`: the signed manifest of the snapshot.
     Image(Box<SignedManifest>),
-    /// To `Chunk`; none where the image is another one by now.
+    /// Response to `Chunk`. `None` if the snapshot has since been replaced.
     Chunk(Option<serde_bytes::ByteBuf>),
-    /// To `Headers`; none where none of the next ones is final yet.
+    /// Response to `Headers`. `None` if none of the following headers is final yet.
     Headers(Option<Box<HeaderRun>>),
-    /// To `Blocks`.
+    /// Response to `Blocks`, highest block first.
     Blocks(Vec<PastBlock>),
-    /// Not yet: ask again.
+    /// The data is not ready yet. Retry later.
     Later,
 }
 
 impl Supply {
-    /// Bytes of what was wanted in it.
+    /// The size of the payload, in bytes.
     #[must_use]
     pub fn length(&self) -> usize {
         match self {

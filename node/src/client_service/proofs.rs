@@ -1,6 +1,6 @@
-//! Keeps the answers that prove something to outsiders: a transaction, or what the state has to say to a question.
+//! Handlers for receipts, membership proofs and state proofs. The ledger crate builds the proofs.
 //!
-//! Invariant: what is sent fits into an answer. Leaves making the proofs to `ledger`.
+//! Invariant: a proof is sent only if it fits into a response.
 
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::limits::{MAX_PROOF_BYTES, MAX_RECEIPT_BYTES};
@@ -11,9 +11,9 @@ use quipu_ledger::store::StoreError;
 use super::{ClientService, page_entries};
 use crate::client_protocol::{Answer, MEMBERSHIP_PROOF, Unavailable};
 
-const TOO_MANY_CHANGES: &str = "who takes part has changed too often for one proof; name a later block to trust";
-const NO_JOURNAL: &str = "this network keeps no state journal: its genesis has `state_proofs` switched off";
-const TOO_LONG_AGO: &str = "the state beside the key has changed too often since that block; ask for a later one";
+const TOO_MANY_CHANGES: &str = "the membership has changed too often for one proof; start from a later trusted block";
+const NO_JOURNAL: &str = "this network keeps no state journal: `state_proofs` is disabled in its genesis";
+const TOO_LONG_AGO: &str = "neighbouring keys have changed too often since that block; request a later height";
 
 impl ClientService {
     pub(super) fn prove(&self, id: TransactionId, reach: Reach) -> Result<Answer, StoreError> {

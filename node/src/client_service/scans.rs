@@ -12,7 +12,7 @@ use super::{ClientService, MAX_PAGE_BYTES, page_entries};
 use crate::client_protocol::{Answer, Entry, ExtendedCall};
 
 impl ClientService {
-    /// Like [`Self::answer`], for a call of `quipu-client/2`.
+    /// Like [`Self::handle_request`], for a request of `quipu-client/2`.
     pub(crate) async fn answer_extended(&self, call: ExtendedCall) -> Answer {
         if let Some(unavailable) = self.no_member() {
             return Answer::Unavailable(unavailable);
