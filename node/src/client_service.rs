@@ -124,9 +124,9 @@ impl ClientService {
             return Answer::Unavailable(unavailable);
         }
         match call {
-            Call::Submit { .. } | Call::Backup { .. } | Call::Transfer { .. } | Call::Supply(_) => {
-                Answer::Unavailable(Unavailable::Invalid("this request type is not supported on this path".to_owned()))
-            }
+            Call::Submit { .. } | Call::Backup { .. } | Call::Transfer { .. } | Call::Supply(_) => Answer::Unavailable(
+                Unavailable::Invalid("this request type is not supported on this path".to_owned()),
+            ),
             Call::Lookup { id, expires_at } => self.find(|| self.lookup(id, expires_at)).await,
             Call::Prove { id, newest, since } => self.find(|| self.prove(id, Reach { newest, since })).await,
             Call::ProveState {
@@ -215,7 +215,11 @@ impl ClientService {
         }
         let request: SignedRequest = match codec::decode(&request, MAX_REQUEST_BYTES) {
             Ok(request) => request,
-            Err(error) => return Answer::Refused(ChangeRefusal::Invalid(format!("cannot decode the change request: {error}"))),
+            Err(error) => {
+                return Answer::Refused(ChangeRefusal::Invalid(format!(
+                    "cannot decode the change request: {error}"
+                )));
+            }
         };
         let (answer, answered) = oneshot::channel();
         let change = RunEvent::Change {

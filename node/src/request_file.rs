@@ -1,8 +1,9 @@
-//! Keeps files of administrators' requests, as they go from one to the next. `ledger/FORMAT.md` has the format.
+//! Files for membership changes and forced recoveries, which administrators pass around to collect signatures.
+//! `ledger/FORMAT.md` specifies the format.
 //!
-//! Invariant: the membership that a request is about stands in the file with the block that carries it, and the
-//! request names that block by its hash: whoever signs offline sees what really changes. Leaves saying so in words to
-//! the caller.
+//! Invariant: a file contains the membership block that its request applies to, and the request references that block
+//! by hash. An administrator who signs offline can therefore see exactly what changes. The caller supplies the
+//! human-readable summary.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -20,24 +21,25 @@ use quipu_ledger::recovery::SignedRecovery;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Longest file: two memberships in hex, and what is said about them.
+/// Maximum file size: enough for two memberships in hex and the comments.
 const MAX_FILE_BYTES: u64 = 8 * 1024 * 1024;
 
-/// What administrators ask for, with their signatures.
+/// A request that needs the signatures of several organisations' administrators.
 pub trait Asked: Serialize + DeserializeOwned {
-    /// First line of its files.
+    /// The first line of a file with this type of request.
     const HEADER: &'static str;
 
-    /// What is signed.
+    /// The hash that the administrators sign.
     fn hash(&self) -> Hash;
 
-    /// The membership block that it is about.
+    /// The height and hash of the membership block that the request applies to.
     fn expected(&self) -> (Height, Hash);
 
-    /// (organisation, its administrator's signature), sorted by name, unique.
+    /// The signatures so far, as pairs of organisation name and administrator's signature, sorted by name and without
+    /// duplicates.
     fn approvals(&self) -> &[(String, Signature)];
 
-    /// The same, to be changed.
+    /// Mutable access to the signatures. The caller must keep them sorted and unique.
     fn approvals_mut(&mut self) -> &mut Vec<(String, Signature)>;
 }
 
@@ -81,41 +83,42 @@ impl Asked for SignedRecovery {
     }
 }
 
-/// Why a file was not read or written.
+/// Why a request file could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestFileError {
-    /// The system refuses.
+    /// An I/O operation on the file failed.
     #[error("{}: cannot {action} it: {source}", path.display())]
     File {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// What was tried.
+        /// The operation that failed: `read`, `write` or `replace`.
         action: &'static str,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It is something else.
+    /// The file does not contain a valid request of the expected type.
     #[error("{}: {what}", path.display())]
     NoRequest {
-        /// Which.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the content.
         what: String,
     },
 }
 
-/// A request, and the membership block in force that it is about.
+/// A request together with the membership block that it applies to.
 #[derive(Clone, Debug)]
 pub struct RequestFile<T> {
-    /// Invariant: `signed` names it, and it carries `membership`.
+    /// Invariant: `signed` references this block, and the block contains `membership`.
     before: Block,
     membership: Membership,
-    /// The request.
+    /// The request and the signatures collected so far.
     pub signed: T,
 }
 
 impl<T: Asked> RequestFile<T> {
-    /// A request with the membership block that it is about; none where that is another one.
+    /// Pairs a request with its membership block. Returns `None` if `before` is not the membership block that the
+    /// request references.
     #[must_use]
     pub fn new(before: Block, signed: T) -> Option<Self> {
         let membership = before.membership()?.clone();
@@ -127,7 +130,7 @@ impl<T: Asked> RequestFile<T> {
         })
     }
 
-    /// Whether the file at `path` says that it holds such a request.
+    /// Whether the file at `path` begins with the header of this request type. The rest of the file is not checked.
     #[must_use]
     pub fn is_at(path: &Path) -> bool {
         let mut begins = vec![0; T::HEADER.len()];
@@ -135,10 +138,10 @@ impl<T: Asked> RequestFile<T> {
         read.is_ok() && begins == T::HEADER.as_bytes()
     }
 
-    /// Reads and checks a file.
+    /// Reads a file and checks that its request references its membership block. Signatures are not verified.
     ///
     /// # Errors
-    /// Where it holds no such request.
+    /// If the file cannot be read or does not contain a request of this type.
     pub fn read(path: &Path) -> Result<Self, RequestFileError> {
         let wrong = |what: String| RequestFileError::NoRequest {
             path: path.to_owned(),
@@ -146,60 +149,60 @@ impl<T: Asked> RequestFile<T> {
         };
         let failed = failed(path, "read");
         if fs::metadata(path).map_err(&failed)?.len() > MAX_FILE_BYTES {
-            return Err(wrong("it is too long for a request".to_owned()));
+            return Err(wrong("the file is too large for a request".to_owned()));
         }
         let text = fs::read_to_string(path).map_err(&failed)?;
         Self::parse(&text).map_err(wrong)
     }
 
-    /// The request that `text` holds, or what is wrong with it.
+    /// Parses the content of a file. The error says what is wrong with it.
     fn parse(text: &str) -> Result<Self, String> {
         let mut lines = text
             .lines()
             .filter(|line| !line.starts_with('#') && !line.trim().is_empty());
         if lines.next() != Some(T::HEADER) {
-            return Err(format!("it does not begin with '{}'", T::HEADER));
+            return Err(format!("the file does not begin with '{}'", T::HEADER));
         }
         let mut field = |name: &str| {
             let line = lines.next().and_then(|line| line.strip_prefix(name)?.strip_prefix(' '));
             let bytes = line.and_then(|line| hex::decode(line).ok());
-            bytes.ok_or_else(|| format!("the line '{name}' is missing or no hex"))
+            bytes.ok_or_else(|| format!("the line '{name}' is missing or is not valid hex"))
         };
         let (block, request) = (field("block")?, field("request")?);
         if lines.next().is_some() {
-            return Err("there is more in it than a request".to_owned());
+            return Err("the file has unexpected lines after the request".to_owned());
         }
-        let before = Block::decode(&block).map_err(|error| format!("the block: {error}"))?;
-        let undecoded = |error: DecodeError| format!("the request: {error}");
+        let before = Block::decode(&block).map_err(|error| format!("cannot decode the block: {error}"))?;
+        let undecoded = |error: DecodeError| format!("cannot decode the request: {error}");
         let signed: T = codec::decode(&request, MAX_BLOCK_BYTES).map_err(undecoded)?;
         Self::new(before, signed)
-            .ok_or_else(|| "the request is about another membership than the one beside it".to_owned())
+            .ok_or_else(|| "the request does not apply to the membership block in the file".to_owned())
     }
 
-    /// The membership block that the request is about.
+    /// The membership block that the request applies to.
     #[must_use]
     pub const fn before(&self) -> &Block {
         &self.before
     }
 
-    /// What that carries.
+    /// The membership in that block, as it is before the change.
     #[must_use]
     pub const fn membership(&self) -> &Membership {
         &self.membership
     }
 
-    /// Writes a new file that begins with `words`.
+    /// Creates a new file. The lines of `words` are written as comments after the header.
     ///
     /// # Errors
-    /// Where there is one already, or the system refuses.
+    /// If the file already exists or cannot be written.
     pub fn create(&self, path: &Path, words: &[String]) -> Result<(), RequestFileError> {
         file::create(path, &self.text(words)).map_err(|error| not_written(path, "write", error))
     }
 
-    /// Writes the file in the place of the one that is there.
+    /// Like [`Self::create`], but replaces an existing file.
     ///
     /// # Errors
-    /// Where the system refuses.
+    /// If the file cannot be written.
     pub fn replace(&self, path: &Path, words: &[String]) -> Result<(), RequestFileError> {
         file::replace(path, &self.text(words)).map_err(|error| not_written(path, "replace", error))
     }
@@ -282,7 +285,7 @@ mod tests {
         let text = file.text(&[]);
         let parse = |text: &str| RequestFile::<SignedRecovery>::parse(text).is_ok();
         assert!(parse(&text));
-        // Wherever it is cut, but for its last line feed, and whatever byte of it is another.
+        // Every truncation, except of the final line feed, and every changed byte of the block must be rejected.
         assert!((0..text.len() - 1).all(|end| !parse(&text[..end])));
         let changed = |at: usize| {
             let mut bytes = text.clone().into_bytes();

@@ -97,7 +97,7 @@ impl<'a> Attempts<'a> {
     pub(crate) fn cut(&mut self, node: usize, sent: bool, dns: Option<DnsError>) {
         self.taken |= sent;
         if self.nodes.get(node).is_some_and(|(_, note)| *note == Note::Untried) {
-            let what = if sent { "no answer" } else { "no response" };
+            let what = if sent { "no response" } else { "no connection" };
             let what = dns.map_or_else(|| format!("{what} before the deadline"), |dns| dns.to_string());
             self.note(node, Note::Away(what));
         }

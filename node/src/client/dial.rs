@@ -89,13 +89,17 @@ fn unreachable(reason: impl std::fmt::Display) -> Failure {
 /// Converts the reason why a connection closed into an attempt error.
 pub(super) fn failure(error: &ConnectionError) -> Failure {
     match (CloseCode::from_error(error), error) {
-        (Some(CloseCode::Protocol), _) => Failure::Protocol("the node reported a protocol violation by this client".to_owned()),
+        (Some(CloseCode::Protocol), _) => {
+            Failure::Protocol("the node reported a protocol violation by this client".to_owned())
+        }
         (Some(code), _) => Failure::Closed(code),
         // While requests are pending, only the liveness monitor closes a connection locally.
         (None, ConnectionError::TimedOut | ConnectionError::LocallyClosed) => {
             Failure::Unreachable("the node stopped responding".to_owned())
         }
-        (None, ConnectionError::Reset) => Failure::Unreachable("the connection was reset, probably by a restart".to_owned()),
+        (None, ConnectionError::Reset) => {
+            Failure::Unreachable("the connection was reset, probably by a restart".to_owned())
+        }
         (None, ConnectionError::VersionMismatch) => Failure::Protocol("the node uses another QUIC version".to_owned()),
         (None, other) => Failure::Unreachable(other.to_string()),
     }

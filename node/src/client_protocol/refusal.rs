@@ -111,7 +111,7 @@ pub enum ChangeRefusal {
         node: String,
     },
     /// The voters that are reachable now would not form a quorum.
-    #[error("a quorum needs {need} of {voters} voters, but only {answering} responded; not responding: {}", silent.join(", "))]
+    #[error("need {need} of {voters} voters, but only {answering} responded; unreachable: {}", silent.join(", "))]
     NoQuorum {
         /// The number of voters in the current or the requested membership, whichever lacks a quorum.
         voters: u32,

@@ -1,7 +1,7 @@
-//! Keeps what a request asks for, read strictly: the names in its path and its query, as bytes.
+//! Strict extractor for the path segments and query parameters of a request.
 //!
-//! Invariants: keys may hold any byte, so nothing is taken for text before it must be; a parameter that is unknown,
-//! wrong or given twice is an error that names it, never ignored.
+//! Keys may contain any byte, so values stay bytes until a caller needs text. An unknown, invalid or repeated parameter
+//! is never ignored: it causes an error that names it.
 
 use std::fmt::Display;
 use std::str::FromStr;
@@ -14,14 +14,14 @@ use quipu_ledger::operation::Namespace;
 use super::problem::Problem;
 use crate::client_protocol::{Consistency, MAX_PAGE_ENTRIES};
 
-/// Entries of a page where the caller does not say how many.
+/// The page size if the request has no `limit`.
 const USUAL_PAGE: u32 = 100;
 
-/// Path and query of a request.
+/// The percent-decoded path segments and query parameters of a request.
 pub(super) struct Asked {
     path: Vec<Vec<u8>>,
     query: Vec<(String, Vec<u8>)>,
-    /// Whether raw bytes are wanted instead of JSON.
+    /// Whether the `Accept` header asks for raw bytes instead of JSON.
     pub(super) raw: bool,
 }
 
@@ -29,7 +29,7 @@ impl<S: Sync> FromRequestParts<S> for Asked {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        // The fourth name is a key. It may contain slashes, because a proxy that rewrites the path decodes `%2F`.
+        // The fourth segment is a key. It may contain slashes, because a proxy that rewrites the path decodes `%2F`.
         let path = parts.uri.path().splitn(5, '/').skip(1);
         let path = path.map(|name| decode(name, false)).collect::<Result<_, _>>()?;
         let query = parts.uri.query().unwrap_or_default();
@@ -50,7 +50,7 @@ fn field(field: &str) -> Result<(String, Vec<u8>), Problem> {
     Ok((name, decode(value, true)?))
 }
 
-/// Percent-encoded bytes; in a query, a plus is a space.
+/// Percent-decodes `text`. In a query, a plus is a space.
 fn decode(text: &str, in_query: bool) -> Result<Vec<u8>, Problem> {
     let mut bytes = text.bytes();
     let mut decoded = Vec::with_capacity(text.len());
@@ -60,7 +60,7 @@ fn decode(text: &str, in_query: bool) -> Result<Vec<u8>, Problem> {
                 let digits = [bytes.next().unwrap_or(0), bytes.next().unwrap_or(0)];
                 let mut value = [0];
                 hex::decode_to_slice(digits, &mut value)
-                    .map_err(|_| Problem::invalid(format!("'{text}': two hex digits must follow on each %")))?;
+                    .map_err(|_| Problem::invalid(format!("'{text}': each % must be followed by two hex digits")))?;
                 let [value] = value;
                 value
             }
@@ -72,24 +72,24 @@ fn decode(text: &str, in_query: bool) -> Result<Vec<u8>, Problem> {
 }
 
 impl Asked {
-    /// The name at a place of the path, as bytes; `what` it names, for messages.
+    /// Returns the path segment at index `place`. `what` names it in error messages.
     pub(super) fn name(&self, place: usize, what: &str) -> Result<&[u8], Problem> {
         let name = self.path.get(place).filter(|name| !name.is_empty());
         name.map(Vec::as_slice)
-            .ok_or_else(|| Problem::invalid(format!("the path names no {what}")))
+            .ok_or_else(|| Problem::invalid(format!("the {what} is missing from the path")))
     }
 
-    /// The same where it must be text of a certain form.
+    /// Parses the path segment at index `place`.
     pub(super) fn named<T: FromStr<Err: Display>>(&self, place: usize, what: &str) -> Result<T, Problem> {
         read(self.name(place, what)?, what)
     }
 
-    /// The namespace at a place of the path.
+    /// Parses the path segment at index `place` as a namespace.
     pub(super) fn namespace(&self, place: usize) -> Result<Namespace, Problem> {
         namespace(self.name(place, "namespace")?)
     }
 
-    /// Takes a parameter of the query.
+    /// Removes a query parameter and returns its value.
     pub(super) fn bytes(&mut self, name: &str) -> Result<Option<Vec<u8>>, Problem> {
         let Some(place) = self.query.iter().position(|(given, _)| given == name) else {
             return Ok(None);
@@ -101,12 +101,12 @@ impl Asked {
         Ok(Some(value))
     }
 
-    /// Takes a parameter that is text of a certain form.
+    /// Removes and parses a query parameter.
     pub(super) fn parameter<T: FromStr<Err: Display>>(&mut self, name: &str) -> Result<Option<T>, Problem> {
         self.bytes(name)?.map(|value| read(&value, name)).transpose()
     }
 
-    /// Takes a parameter that is one of a few words.
+    /// Removes a query parameter whose value must be one of `words`.
     pub(super) fn choice<T: Copy>(&mut self, name: &str, words: &[(&str, T)]) -> Result<Option<T>, Problem> {
         let Some(value) = self.bytes(name)? else {
             return Ok(None);
@@ -114,20 +114,20 @@ impl Asked {
         let found = words.iter().find(|(word, _)| word.as_bytes() == value);
         found.map(|(_, meant)| Some(*meant)).ok_or_else(|| {
             let words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-            Problem::invalid(format!("'{name}' is one of {}", words.join(", ")))
+            Problem::invalid(format!("'{name}' must be one of {}", words.join(", ")))
         })
     }
 
-    /// Takes how many entries a page shall have.
+    /// Removes and validates the `limit` parameter.
     pub(super) fn limit(&mut self) -> Result<u32, Problem> {
         let limit = self.parameter("limit")?.unwrap_or(USUAL_PAGE);
         if (1..=MAX_PAGE_ENTRIES).contains(&limit) {
             return Ok(limit);
         }
-        Err(Problem::invalid(format!("'limit' is 1 to {MAX_PAGE_ENTRIES}")))
+        Err(Problem::invalid(format!("'limit' must be 1 to {MAX_PAGE_ENTRIES}")))
     }
 
-    /// Takes how fresh a read must be.
+    /// Removes and parses the `consistency` parameter.
     pub(super) fn consistency(&mut self) -> Result<Consistency, Problem> {
         let words = [
             ("linearizable", Consistency::Linearizable),
@@ -136,25 +136,25 @@ impl Asked {
         Ok(self.choice("consistency", &words)?.unwrap_or_default())
     }
 
-    /// Everything was taken, or what is left is an error.
+    /// Fails if a query parameter has not been consumed.
     pub(super) fn end(&self) -> Result<(), Problem> {
         match self.query.first() {
             None => Ok(()),
-            Some((name, _)) => Err(Problem::invalid(format!("there is no parameter '{name}' here"))),
+            Some((name, _)) => Err(Problem::invalid(format!("this route has no parameter '{name}'"))),
         }
     }
 }
 
-/// The name of a namespace.
+/// Parses the name of a namespace.
 pub(super) fn namespace(name: &[u8]) -> Result<Namespace, Problem> {
     Namespace::new(String::from_utf8_lossy(name)).map_err(|error| Problem::invalid(error.to_string()))
 }
 
 fn read<T: FromStr<Err: Display>>(value: &[u8], what: &str) -> Result<T, Problem> {
     let text = str::from_utf8(value).map_err(|_| Problem::invalid(format!("'{what}' is not UTF-8")))?;
-    // Rust takes +1 for a number; nobody else does.
+    // Rust's integer parser accepts a leading plus, but the API does not.
     if text.starts_with('+') {
-        return Err(Problem::invalid(format!("'{what}' begins with a plus")));
+        return Err(Problem::invalid(format!("'{what}' must not begin with a plus")));
     }
     text.parse()
         .map_err(|error| Problem::invalid(format!("'{what}': {error}")))

@@ -1,6 +1,6 @@
-//! Keeps the routes of blocks: the newest ones, and one by its height or its hash.
+//! Block routes: the list of blocks, and one block by height or hash.
 //!
-//! Invariant: only executed blocks are shown, so each has the results of its transactions.
+//! Invariant: only executed blocks are served, so each has the outcomes of its transactions.
 
 use axum::extract::State;
 use axum::response::Response;
@@ -19,51 +19,51 @@ use super::problem::{NOT_FOUND, Problem};
 use super::visitors::Room;
 use crate::client_protocol::Consistency;
 
-/// Most bytes of blocks that one page of them looks through.
+/// A page ends once its blocks total this many bytes.
 const PAGE_BYTES: usize = 8 * 1024 * 1024;
 
 /// A page of blocks.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct BlockPage {
-    /// The newest first.
+    /// The blocks, newest first.
     blocks: Vec<BlockSummary>,
-    /// What to give as `before` for those below; null at the end.
+    /// Pass this as `before` to get the next page; null on the last page.
     next: Option<Number>,
 }
 
-/// A block.
+/// A block and its transactions.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct BlockView {
     #[serde(flatten)]
     summary: BlockSummary,
-    /// In order.
+    /// The transactions, in execution order.
     transactions: Vec<Item>,
-    /// What binds its items to its hash.
+    /// The Merkle root of the block's items, which is part of the header.
     body_root: Digest,
-    /// The height whose state it names.
+    /// The height of the earlier block whose execution result this header commits to.
     executed: Number,
-    /// Digest of that state.
+    /// The digest of the state after the block at height `executed`.
     state_digest: Digest,
-    /// The header's bytes, as hex: the hash is over them.
+    /// The encoded header in hex. The block's hash is computed from these bytes.
     header: String,
     /// The first certificate of this block or of a later one; null if this node has none yet.
     certified_by: Option<CertifiedBy>,
 }
 
-/// The newest blocks
+/// List blocks
 #[utoipa::path(
     get,
     path = "/v1/blocks",
     operation_id = "list_blocks",
     tag = "blocks",
     params(
-        ("before" = Option<Number>, Query, description = "Only blocks below this height"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "At most so many; 100 if not given"),
+        ("before" = Option<Number>, Query, description = "Returns only blocks below this height"),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
     ),
     responses(
-        (status = 200, description = "Blocks, the newest first; fewer than asked for where they are large",
+        (status = 200, description = "Blocks, newest first; a page of large blocks may be shorter than `limit`",
             body = BlockPage),
-        (status = 404, description = "This node does not have blocks so old"),
+        (status = 404, description = "This node has pruned these blocks or has not fetched them yet"),
     ),
 )]
 pub(super) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
@@ -86,35 +86,35 @@ pub(super) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -
         }
         let seen = match api.chain.block(height) {
             Ok(Some(seen)) => seen,
-            // Whoever asks for those below hears why there are none.
+            // Fail only for an empty page. Otherwise the request for the next page gets the error.
             Err(problem) if blocks.is_empty() => return Err(problem),
             Ok(None) | Err(_) => break,
         };
         bytes = bytes.saturating_add(seen.block.size());
         blocks.push(seen.summary());
         next = height.previous();
-        // Others have their turn.
+        // Let other requests run.
         tokio::task::yield_now().await;
     }
-    // `before` is the lowest one that was shown.
+    // The next `before` is the lowest height on this page.
     let next = next.map(|next| next.next().into());
     room.json(&BlockPage { blocks, next })
 }
 
-/// A block
+/// Get a block
 #[utoipa::path(
     get,
     path = "/v1/blocks/{block}",
     operation_id = "get_block",
     tag = "blocks",
     params(("block" = String, Path, pattern = "^([0-9]+|[0-9a-f]{64}|latest)$",
-        description = "Its height, its hash (one of the newest 100,000), or `latest`")),
+        description = "A height, the hash of one of the newest 100,000 blocks, or `latest`")),
     responses(
-        (status = 200, description = "The block; as bytes, what `ledger/FORMAT.md` describes", content(
+        (status = 200, description = "The block; the binary form is specified in `ledger/FORMAT.md`", content(
             (BlockView = "application/json"),
             (Vec<u8> = "application/octet-stream"),
         )),
-        (status = 404, description = "It is not executed here"),
+        (status = 404, description = "This node has not executed the block, or no longer has it"),
     ),
 )]
 pub(super) async fn get(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
@@ -126,7 +126,7 @@ pub(super) async fn get(State(api): State<Api>, room: Room, asked: Asked) -> Res
         _ => asked.named(2, "height, hash or latest")?,
     };
     let seen = api.chain.block(height)?.ok_or_else(|| {
-        let text = format!("block {height} is not executed here yet; the last one is {newest}");
+        let text = format!("this node has not executed block {height} yet; its last executed block is {newest}");
         Problem::new(NOT_FOUND, text)
     })?;
     if asked.raw {
@@ -145,7 +145,7 @@ pub(super) async fn get(State(api): State<Api>, room: Room, asked: Asked) -> Res
 }
 
 impl Api {
-    /// The last block that is executed here.
+    /// The height of the last block that this node has executed.
     pub(super) fn executed(&self) -> Height {
         *self.service.status.watch_executed().borrow()
     }

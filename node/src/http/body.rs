@@ -1,4 +1,4 @@
-//! Reads the body of a request, with a size limit and a timeout for lack of progress.
+//! Request body reading, with a size limit and a timeout for lack of progress.
 
 use std::time::{Duration, Instant};
 
@@ -11,13 +11,13 @@ use tokio::time::timeout;
 use super::problem::{Problem, SLOW, TOO_LARGE, WRONG_TYPE};
 use super::visitors::Room;
 
-/// Longest time without a byte of the body. A slow upload may take longer in total.
+/// Maximum time between two bytes of the body. A slow upload may take longer in total.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A body has this long, plus [`TIME_PER_BYTE`], so that a trickle cannot hold a connection for hours.
 const GRACE: Duration = Duration::from_secs(60);
 const TIME_PER_BYTE: Duration = Duration::from_millis(1);
 
-/// What a body is, as its sender says.
+/// The media type of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// `application/json`.
@@ -26,7 +26,7 @@ pub(super) enum Kind {
     Bytes,
 }
 
-/// What the headers call the body; other types are refused.
+/// Parses the `Content-Type` header, and rejects unsupported types.
 pub(super) fn kind(headers: &HeaderMap) -> Result<Kind, Problem> {
     let named = headers
         .get(header::CONTENT_TYPE)
@@ -37,12 +37,12 @@ pub(super) fn kind(headers: &HeaderMap) -> Result<Kind, Problem> {
         Some("application/octet-stream") => Ok(Kind::Bytes),
         _ => {
             let named = named.unwrap_or("missing");
-            Err(Problem::new(WRONG_TYPE, format!("the header Content-Type is {named}")))
+            Err(Problem::new(WRONG_TYPE, format!("the Content-Type header is {named}")))
         }
     }
 }
 
-/// Reads a body of at most `most` bytes. `room` grows with it: whoever sends little at a time holds little.
+/// Reads a body of at most `most` bytes. The reservation `room` grows as bytes arrive, so a slow sender holds little.
 pub(super) async fn read(body: Body, most: usize, room: &mut Room) -> Result<Vec<u8>, Problem> {
     read_with(body, most, |bytes| room.hold(bytes)).await
 }
@@ -57,7 +57,7 @@ pub(crate) async fn read_with(
     let mut stream = body.into_data_stream();
     let (mut read, begun) = (Vec::new(), Instant::now());
     while let Some(piece) = timeout(IDLE_TIMEOUT, stream.next()).await.map_err(stalled)? {
-        let piece: Bytes = piece.map_err(|error| Problem::invalid(format!("the body broke off: {error}")))?;
+        let piece: Bytes = piece.map_err(|error| Problem::invalid(format!("the body is incomplete: {error}")))?;
         let length = read.len().saturating_add(piece.len());
         if length > most {
             return Err(Problem::new(TOO_LARGE, format!("the body has more than {most} bytes")));
@@ -72,7 +72,7 @@ pub(crate) async fn read_with(
     Ok(read)
 }
 
-/// Reads JSON of a certain form.
+/// Parses a JSON body.
 pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
-    serde_json::from_slice(bytes).map_err(|error| Problem::invalid(format!("the body: {error}")))
+    serde_json::from_slice(bytes).map_err(|error| Problem::invalid(format!("invalid JSON body: {error}")))
 }

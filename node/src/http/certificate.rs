@@ -16,7 +16,7 @@ use crate::client_protocol::Unavailable;
 pub(super) struct CertifiedBy {
     /// The block that the voters signed.
     height: Number,
-    /// In order of their slots.
+    /// The signers, ordered by slot.
     signers: Vec<Signer>,
 }
 

@@ -1,8 +1,8 @@
-//! Keeps executed blocks as the API shows them: each is read and decoded once for all who ask, and what is said of its
-//! transactions is written once.
+//! Cache of executed blocks, and their JSON views. A block is decoded, and its transaction events are serialised, once
+//! for all clients.
 //!
-//! Invariant: only executed blocks are here, and those never change; there are few, so memory is bounded. Names of
-//! members and nodes come from the membership that was in force at the block.
+//! Executed blocks never change, so entries need no invalidation. The cache holds at most [`CACHED_BLOCKS`] of them.
+//! Names of members and nodes come from the membership that was in force at the block.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -23,28 +23,28 @@ use super::problem::Problem;
 use crate::client_protocol::Unavailable;
 use crate::client_service::ClientService;
 
-/// Blocks that are remembered: those that everybody asks for now.
+/// Capacity of the cache. Most requests are for the newest few blocks.
 const REMEMBERED: usize = 16;
 
-/// See the module.
+/// An LRU cache of decoded, executed blocks.
 pub(super) struct Chain {
     service: Arc<ClientService>,
     pub(super) memberships: Memberships,
-    /// The one that was asked for last comes first.
+    /// Most recently used first.
     recent: Mutex<VecDeque<Arc<Seen>>>,
     /// The newest certified block that was looked up, and the height up to which its header commits to results.
     certified: Mutex<(Height, Height)>,
 }
 
-/// An executed block.
+/// A decoded, executed block with its outcomes.
 pub(super) struct Seen {
     pub(super) block: Block,
     pub(super) outcomes: Vec<Outcome>,
     /// The membership in force at this block.
     members: Arc<Membership>,
-    /// Over its transactions.
+    /// The Merkle tree over the block's items, built on first use.
     tree: OnceLock<merkle::Tree>,
-    /// What subscribers are told of each transaction, as far as somebody wants to know.
+    /// The event JSON of each transaction, serialised on first use.
     told: Vec<EventJson>,
 }
 
@@ -55,52 +55,53 @@ struct EventJson {
     certified: OnceLock<Box<[u8]>>,
 }
 
-/// What a block is, without its transactions.
+/// A block without its transactions.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(super) struct BlockSummary {
     height: Number,
     hash: Digest,
-    /// Hash of the block below; zeros for block 0.
+    /// The hash of the previous block; all zeros for block 0.
     previous: Digest,
     term: Number,
-    /// When the leader made it, ms since 1970.
+    /// When the leader built the block, in milliseconds since the Unix epoch.
     time: Number,
     kind: BlockKind,
-    /// Slot of the node that made it.
+    /// The slot of the node that proposed the block.
     proposer: Number,
-    /// Name of that node at this height; null if it was not in the membership.
+    /// The name of that node at this height; null if it was not in the membership.
     leader: Option<String>,
-    /// Its transactions.
+    /// The number of transactions.
     count: Number,
-    /// Those that failed.
+    /// The number of failed transactions.
     failed: Number,
-    /// The block that the certificate in this one is for; null where it carries none.
+    /// The height that the certificate embedded in this block certifies; null if the block has none.
     certificate: Option<Number>,
 }
 
-/// What a block holds.
+/// The type of a block: `opening` is a leader's first block of a term and holds the votes that elected it,
+/// `transactions` holds zero or more transactions, and `membership` holds a new membership.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum BlockKind {
-    /// The votes that made a leader.
+    /// A leader's first block of a term, with the votes that elected it.
     Opening,
-    /// Transactions, or none.
+    /// Zero or more transactions.
     Transactions,
-    /// Who takes part from now on.
+    /// A new membership.
     Membership,
 }
 
-/// Whether a transaction did what it says.
+/// Whether a transaction was applied or failed. A failed transaction changes no keys.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Status {
-    /// It did.
+    /// All operations took effect.
     Applied,
-    /// It did nothing; `reason` says why.
+    /// No operation took effect; `reason` says why.
     Failed,
 }
 
-/// A transaction, in the list of its block.
+/// A transaction as it is listed in its block.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(super) struct Item {
     id: Digest,
@@ -108,13 +109,13 @@ pub(super) struct Item {
     #[serde(flatten)]
     names: SenderNames,
     status: Status,
-    /// Why it failed.
+    /// Why the transaction failed; null if it was applied.
     reason: Option<&'static str>,
-    /// How many it has.
+    /// The number of operations.
     operations: Number,
-    /// Time of the block, in ms since 1970.
+    /// The time of the block, in milliseconds since the Unix epoch.
     time: Number,
-    /// Index, from 0, of the operation that made it fail; null if no single operation did.
+    /// The index, from 0, of the operation that failed; null if no single operation caused a failure.
     failed_operation: Option<Number>,
     /// The kind, namespace and key of its first 3 operations.
     keys: Vec<KeyView>,
@@ -129,55 +130,55 @@ pub(super) struct SenderNames {
     organisation: Option<String>,
 }
 
-/// What became of a transaction.
+/// The outcome of a transaction and its position in the chain.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(super) struct TransactionResult {
     pub(super) id: Digest,
     pub(super) status: Status,
-    /// Why it failed.
+    /// Why the transaction failed; null if it was applied.
     pub(super) reason: Option<&'static str>,
     pub(super) height: Number,
-    /// Its index in the block.
+    /// The index of the transaction in its block.
     pub(super) position: Number,
-    /// Hash of the block.
+    /// The hash of the block.
     pub(super) block: Digest,
-    /// Whether a majority of the voters has signed what came of it: then there is a receipt.
+    /// Whether a majority of the voters has signed the outcome, which means that a receipt is available.
     pub(super) certified: bool,
-    /// Index, from 0, of the operation that made it fail; null if no single operation did.
+    /// The index, from 0, of the operation that failed; null if no single operation caused a failure.
     pub(super) failed_operation: Option<Number>,
 }
 
-/// A transaction and what became of it.
+/// A transaction and its outcome.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(super) struct Transaction {
     #[serde(flatten)]
     result: TransactionResult,
-    /// Time of the block, in ms since 1970.
+    /// The time of the block, in milliseconds since the Unix epoch.
     time: Number,
     sender: Digest,
     #[serde(flatten)]
     names: SenderNames,
-    /// Sixteen bytes, as hex.
+    /// The sender's nonce: 16 bytes in hex.
     nonce: String,
-    /// ms since 1970.
+    /// The expiry, in milliseconds since the Unix epoch.
     expires_at: Number,
     memo: Text,
     operations: Vec<OperationView>,
-    /// The sender's, over the id; 128 hex digits.
+    /// The sender's signature of the id, as 128 hex digits.
     signature: String,
-    /// Shows that it stands in its block. Left away in events: ask for the transaction to get it.
+    /// The proof of inclusion in the block. Events omit it; get the transaction by id to obtain it.
     #[serde(skip_serializing_if = "Option::is_none")]
     merkle: Option<MerklePath>,
 }
 
-/// The way from a transaction to the `body_root` of its block.
+/// The Merkle inclusion proof from a transaction to the `body_root` of its block.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(super) struct MerklePath {
-    /// Position of the leaf.
+    /// The index of the leaf.
     index: Number,
-    /// Leaves in the tree.
+    /// The number of leaves in the tree.
     size: Number,
-    /// Roots of the sibling subtrees, the lowest first.
+    /// The roots of the sibling subtrees, from the leaf upwards.
     path: Vec<Digest>,
 }
 
@@ -191,7 +192,7 @@ impl Chain {
         }
     }
 
-    /// An executed block; none where it is not executed here.
+    /// Returns a block through the cache, or `None` if this node has not executed it.
     pub(super) fn block(&self, height: Height) -> Result<Option<Arc<Seen>>, Problem> {
         if let Some(seen) = self.remembered(height) {
             return Ok(Some(seen));
@@ -278,7 +279,7 @@ impl Seen {
         }
     }
 
-    /// Its transactions, in order.
+    /// The block's transactions as list items, in order.
     pub(super) fn items(&self) -> Vec<Item> {
         let transactions = self.block.transactions().iter().enumerate();
         let item = |(position, transaction): (usize, &SignedTransaction)| {
@@ -310,7 +311,7 @@ impl Seen {
         }
     }
 
-    /// A transaction as it is shown; none beyond the last.
+    /// The JSON view of the transaction at `position`, or `None` if that is out of range.
     pub(super) fn transaction(&self, position: usize, certified: bool) -> Option<Transaction> {
         let transaction = self.block.transactions().get(position)?;
         let (body, (status, reason, failed_operation)) = (transaction.body(), self.outcome(position));
@@ -337,7 +338,7 @@ impl Seen {
         })
     }
 
-    /// The same with the way to the root.
+    /// Like [`Self::transaction`], with the Merkle path.
     pub(super) fn proven(&self, position: usize, certified: bool) -> Option<Transaction> {
         let tree = self
             .tree
@@ -351,7 +352,7 @@ impl Seen {
         Some(Transaction { merkle, ..transaction })
     }
 
-    /// What subscribers are told of a transaction, written once for all of them.
+    /// The event JSON of the transaction at `position`. It is serialised once for all subscribers.
     pub(super) fn told(&self, position: usize, certified: bool) -> &[u8] {
         self.told.get(position).map_or(&[], |told| {
             let json = if certified { &told.certified } else { &told.uncertified };

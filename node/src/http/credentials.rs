@@ -13,7 +13,7 @@ use super::{HttpError, acceptor};
 #[derive(Clone)]
 pub(crate) struct Credentials(Arc<RwLock<Current>>);
 
-/// Dropping one of the senders revokes the [`Grant`]s that were made from it.
+/// Dropping one of the senders revokes the [`AccessGrant`]s that were made from it.
 struct Current {
     tls: Option<TlsAcceptor>,
     tokens: Vec<(Token, watch::Sender<()>)>,

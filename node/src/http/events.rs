@@ -1,8 +1,11 @@
-//! Keeps the route that follows the chain: server-sent events, which browsers resume by themselves.
+//! The event stream route: executed blocks and transactions as server-sent events.
 //!
-//! Invariants: whoever resumes from the last id that it has seen misses nothing and sees nothing twice; what is sent is
-//! made when the subscriber has taken what came before, so one that is slow, or never reads, holds one piece of it.
-//! An event without data moves the id alone: so a subscriber whose filter seldom fits need not search far again.
+//! Invariants:
+//! - A subscriber that resumes from its last event id sees no gaps and no duplicates.
+//! - The next chunk is built only after the previous one has been consumed, so a slow subscriber holds one chunk.
+//!
+//! An event without data only advances the id. A subscriber whose filter rarely matches then does not have to scan the
+//! same blocks again after it reconnects.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -31,14 +34,14 @@ use super::visitors::{SMALL, Visitor};
 
 /// Interval of the heartbeat on a quiet stream. It is well below the read timeouts of proxies (nginx: 60 s).
 const BEAT: Duration = Duration::from_secs(15);
-/// Bytes of events that are made at a time, but for an event that is longer.
+/// Target size of a chunk of events, in bytes. The last event of a chunk may exceed it.
 const PIECE: usize = SMALL / 2;
-/// Blocks that are searched before the subscriber hears how far that is.
+/// Number of blocks scanned without a match before the subscriber is sent its position.
 const SEARCHED: u32 = 1000;
-/// More blocks than this are read by one subscriber at a time: the others wait for their turn.
+/// Subscribers that lag by more than this many blocks read one at a time.
 const FAR: u64 = 16;
 
-/// What a subscriber is told of.
+/// The event types that a subscriber wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kinds {
     Both,
@@ -46,29 +49,30 @@ enum Kinds {
     Transactions,
 }
 
-/// Follow the chain
+/// Stream transactions and blocks
 ///
-/// Server-sent events: `event: transaction` with the transaction as `GET /v1/transactions/{id}` shows it, without
-/// `merkle`, and `certified` as it is when the event is sent; `event: block` with the block as `GET /v1/blocks` lists
-/// it, after its transactions. With a filter, blocks without a transaction that fits are left out. `id` is
-/// `HEIGHT.POSITION`, or `HEIGHT` once the block is complete; an event without data has a new `id` alone.
+/// The response is a stream of server-sent events. A `transaction` event has the same data as `GET
+/// /v1/transactions/{id}`, without `merkle`; its `certified` is as of the moment of sending. A `block` event has the
+/// summary from `GET /v1/blocks` and follows the block's transactions. With a filter, blocks without a matching
+/// transaction are skipped. The event `id` is `HEIGHT.POSITION`, or `HEIGHT` once the block is complete. An event
+/// without data only advances the `id`.
 #[utoipa::path(
     get,
     path = "/v1/events",
     operation_id = "follow_events",
     tag = "events",
     params(
-        ("from" = Option<Number>, Query, description = "The first block that is wanted; the next one if not given"),
-        ("namespace" = Option<String>, Query, description = "Only transactions with an operation there"),
-        ("member" = Option<String>, Query, description = "Only transactions of this member: its name or its key"),
+        ("from" = Option<Number>, Query, description = "Height to start at; default: the next block"),
+        ("namespace" = Option<String>, Query, description = "Only transactions that use this namespace"),
+        ("member" = Option<String>, Query, description = "Only transactions from this member (name or key)"),
         ("only" = Option<String>, Query, pattern = "^(blocks|transactions)$",
-            description = "`blocks` or `transactions`; both if not given"),
-        ("Last-Event-ID" = Option<String>, Header, description = "The last id that was seen: goes on after it"),
+            description = "`blocks` or `transactions`; default: both"),
+        ("Last-Event-ID" = Option<String>, Header, description = "Resumes after this event id; overrides `from`"),
     ),
     responses(
-        (status = 200, description = "Events, until the caller has enough", body = String,
+        (status = 200, description = "An open-ended stream of events", body = String,
             content_type = "text/event-stream"),
-        (status = 404, description = "There is no such member, or this node does not have blocks so old"),
+        (status = 404, description = "The member does not exist, or this node does not have the first block"),
     ),
 )]
 pub(super) async fn follow(
@@ -92,7 +96,7 @@ pub(super) async fn follow(
     let (subscription, told_from) = api.feed.enter(&filter);
     let cursor = last.or(from).unwrap_or_else(|| told_from.into());
     if cursor.height < told_from {
-        // What this node does not have is said now, where there is a status for it.
+        // Fail now if the block is missing, while the response can still have an error status.
         api.chain.block(cursor.height)?;
     }
     let mut beat = interval(BEAT);
@@ -120,24 +124,24 @@ pub(super) async fn follow(
     Ok((headers, events).into_response())
 }
 
-/// What a subscriber is told next.
+/// The position of the next event to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Cursor {
     height: Height,
-    /// The first transaction of that block.
+    /// The index of the next transaction to examine in that block.
     position: usize,
-    /// Whether one of that block was told already.
+    /// Whether a transaction of that block has already matched the filter.
     begun: bool,
 }
 
-/// A subscriber and where it is.
+/// The state of one subscriber's stream.
 struct Follower {
     api: Api,
     visitor: Visitor,
     filter: Filter,
     kinds: Kinds,
     cursor: Cursor,
-    /// Below this height, whatever comes next is to be looked for; from there on it is told.
+    /// Blocks below this height must be scanned. The subscription announces matching blocks from this height on.
     known: Height,
     subscription: Subscription,
     beat: Interval,
@@ -154,13 +158,13 @@ impl From<Height> for Cursor {
 }
 
 impl Cursor {
-    /// Behind the event with this id.
+    /// The cursor just after the event with this id.
     fn after(id: &[u8]) -> Result<Self, Problem> {
         let height = str::from_utf8(id).ok().and_then(|id| id.parse::<Height>().ok());
         if let Some(height) = height {
             return Ok(height.next().into());
         }
-        let place = read_place(id).ok_or_else(|| Problem::invalid("'Last-Event-ID' is no id of an event"))?;
+        let place = read_place(id).ok_or_else(|| Problem::invalid("'Last-Event-ID' is not a valid event id"))?;
         Ok(Self {
             height: place.height,
             position: usize::try_from(place.position).unwrap_or(usize::MAX).saturating_add(1),
@@ -168,7 +172,7 @@ impl Cursor {
         })
     }
 
-    /// The next piece of a block; goes on to the block above once this one is complete.
+    /// Builds the next chunk of events from a block, and advances to the next block when this one is complete.
     fn take(&mut self, seen: &Seen, (filter, kinds): (&Filter, Kinds), certified: bool) -> Vec<u8> {
         let mut piece = Vec::new();
         let height = self.height;
@@ -200,7 +204,7 @@ impl Cursor {
 }
 
 fn write(piece: &mut Vec<u8>, event: &str, id: &str, data: &[u8]) {
-    // JSON has no line breaks but escaped ones.
+    // Compact JSON contains no raw line breaks, so it fits on one `data` line.
     piece.extend_from_slice(format!("event: {event}\nid: {id}\ndata: ").as_bytes());
     piece.extend_from_slice(data);
     piece.extend_from_slice(b"\n\n");
@@ -211,7 +215,7 @@ fn json(value: &impl Serialize) -> Vec<u8> {
 }
 
 impl Follower {
-    /// What is sent next; none at the end.
+    /// Returns the next chunk to send, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             if self.cursor.height < self.known {
@@ -237,7 +241,7 @@ impl Follower {
         }
     }
 
-    /// Looks through known blocks for what is wanted, until there is something to send or all are through.
+    /// Scans the blocks below `known` until there is something to send or the cursor has caught up.
     async fn look(&mut self) -> ControlFlow<Option<Bytes>> {
         let api = Arc::clone(&self.api.0);
         let far = self.known.since(self.cursor.height) > FAR;
@@ -247,14 +251,15 @@ impl Follower {
                 return ControlFlow::Continue(());
             }
             let Ok(Some(seen)) = api.chain.block(self.cursor.height) else {
-                // It cannot be read now, or is not kept: who comes again hears why.
-                // The id of the last skipped block makes the subscriber resume here, not before it.
+                // The block is unreadable or pruned. End the stream: the subscriber gets the error when it reconnects.
+                // The id of the last skipped block makes it resume here, not earlier.
                 return ControlFlow::Break(self.cursor.height.previous().filter(|_| searched > 0).map(id_alone));
             };
             let certified = api.chain.is_certified(seen.height()) == Ok(true);
             let piece = self.cursor.take(&seen, (&self.filter, self.kinds), certified);
             if !piece.is_empty() {
-                // Where there is no room, the stream ends: who comes again gets it then.
+                // If the memory quota is exhausted, the stream ends, and the subscriber gets these events when it
+                // reconnects.
                 return ControlFlow::Break(api.visitors.part(self.visitor, piece));
             }
             tokio::task::yield_now().await;
@@ -262,9 +267,10 @@ impl Follower {
         ControlFlow::Break(self.cursor.height.previous().map(id_alone))
     }
 
-    /// Shows that the stream lives, and how far it is.
+    /// Builds a keep-alive, which also carries the stream's position if possible.
     fn beat(&mut self) -> Bytes {
-        // The first one says where the stream has begun: who loses it before the first event goes on from there.
+        // The first keep-alive carries the start position, so a subscriber that disconnects before any event resumes
+        // there.
         let begins = |height: Height| height.next() == self.cursor.height && !self.cursor.begun;
         match self.subscription.through() {
             Some(height) if height >= self.cursor.height || begins(height) => {
@@ -281,7 +287,7 @@ fn id_alone(height: Height) -> Bytes {
 }
 
 impl Api {
-    /// The key of a member, by its name or as it is.
+    /// Resolves a member's name, or a public key in text form, to a key.
     fn member(&self, member: &[u8]) -> Result<PublicKey, Problem> {
         let text = String::from_utf8_lossy(member);
         let members = self.service.members.now();

@@ -1,7 +1,7 @@
-//! Keeps the files of the explorer, a web page that every node carries: it works without any other server.
+//! Static files of the web explorer. They are compiled into the node from `node/explorer/`, so no other server is
+//! needed.
 //!
-//! Invariant: they are told apart by whole names, so no path leads anywhere else. Leaves what they show to
-//! `node/explorer/`.
+//! Files are matched by their exact name and never read from disk, so path traversal is impossible.
 
 use axum::extract::Request;
 use axum::http::{Method, header};
@@ -12,16 +12,16 @@ use super::problem::{NO_ROUTE, Problem, WRONG_METHOD};
 /// Names and bytes of the files in `node/explorer`, as `build.rs` lists them.
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/explorer.rs"));
 
-/// Whatever is no route of the API: a file of the explorer, or nothing.
+/// The fallback for paths that are not API routes: serves a file of the explorer, or responds with 404.
 pub(super) async fn serve(request: Request) -> Response {
     let Some((name, bytes)) = file(request.uri().path()) else {
-        return Problem::new(NO_ROUTE, format!("'{}' is no path of this node", request.uri().path())).into_response();
+        return Problem::new(NO_ROUTE, format!("there is no route '{}'", request.uri().path())).into_response();
     };
     if request.method() != Method::GET && request.method() != Method::HEAD {
-        let problem = Problem::new(WRONG_METHOD, format!("'{name}' can only be read"));
+        let problem = Problem::new(WRONG_METHOD, format!("'{name}' supports only GET and HEAD"));
         return ([(header::ALLOW, "GET, HEAD")], problem).into_response();
     }
-    // A node of another version has other files under the same names.
+    // Another version of the node has different files under the same names, so browsers must revalidate.
     let headers = [(header::CONTENT_TYPE, kind(name)), (header::CACHE_CONTROL, "no-cache")];
     (headers, bytes).into_response()
 }

@@ -1,8 +1,8 @@
-//! Keeps who is told of new blocks, and tells them: whoever follows the chain over HTTP, in groups that want the same.
+//! Fan-out of new blocks to event stream subscribers, which are grouped by their filter.
 //!
-//! Invariants: each block is read once for all; a group is woken only by a block that it wants, so a thousand
-//! subscribers that wait for what does not come cost nothing. Only heights are handed out, and few of them: whoever is
-//! slow holds no memory and reads again what it has missed. Whoever enters is told from which height on it is told.
+//! Each block is read once for all groups, and wakes only the groups that it matches, so idle subscribers cost nothing.
+//! Only heights are broadcast, through bounded channels: a slow subscriber holds no memory here, and rereads the blocks
+//! that it has missed. A new subscriber learns the height from which it will be notified.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,41 +17,41 @@ use tokio::sync::broadcast;
 use super::Api;
 use super::chain::Seen;
 
-/// Heights that wait for a subscriber before it has to look for itself.
+/// Heights that a group's channel buffers. A subscriber that lags further must scan the blocks itself.
 const WAITING: usize = 64;
-/// How long new blocks may wait for each other: who reads along does not see so little, and being woken for each costs
-/// more than telling of it.
+/// Delay that batches new blocks. Subscribers do not notice it, and a wake-up for each block would cost more than the
+/// notification itself.
 const PACE: Duration = Duration::from_millis(10);
-/// Pause before a block that could not be read is read again.
+/// Delay before a failed block read is retried.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Which transactions a subscriber wants: all, or those that fit.
+/// Selects transactions for a subscriber. The default matches all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Filter {
-    /// Of this sender.
+    /// Matches only transactions from this sender.
     pub(super) member: Option<PublicKey>,
-    /// With an operation there.
+    /// Matches only transactions with an operation in this namespace.
     pub(super) namespace: Option<Namespace>,
 }
 
-/// See the module.
+/// The registry of event subscribers.
 pub(super) struct Feed(Mutex<Groups>);
 
 struct Groups {
-    /// The next block that groups are told of.
+    /// The height of the next block to announce.
     next: Height,
-    /// By sender and namespace; no namespace has an empty name.
+    /// Groups by sender and namespace. The empty string, which is not a valid namespace, stands for any namespace.
     all: HashMap<Option<PublicKey>, HashMap<String, Group>>,
 }
 
 struct Group {
     heights: broadcast::Sender<Height>,
     subscribers: usize,
-    /// The last that it was told of.
+    /// The last height that was sent to the group.
     told: Height,
 }
 
-/// A place in a group, and the heights that come to it.
+/// One subscriber's registration and its channel of heights. Dropping it unsubscribes.
 pub(super) struct Subscription {
     feed: Arc<Feed>,
     filter: Filter,
@@ -75,7 +75,7 @@ impl Filter {
 }
 
 impl Feed {
-    /// Nobody is told of anything up to `executed`.
+    /// Creates a registry that announces the blocks above `executed`.
     pub(super) fn new(executed: Height) -> Self {
         Self(Mutex::new(Groups {
             next: executed.next(),
@@ -83,7 +83,7 @@ impl Feed {
         }))
     }
 
-    /// From now on, what `filter` wants is told; answers with the first height of which that holds.
+    /// Subscribes to the blocks that match `filter`. Also returns the height from which they will be announced.
     pub(super) fn enter(self: &Arc<Self>, filter: &Filter) -> (Subscription, Height) {
         let mut groups = self.lock();
         let of_sender = groups.all.entry(filter.member).or_default();
@@ -101,12 +101,12 @@ impl Feed {
         (subscription, groups.next)
     }
 
-    /// The next block that groups are told of.
+    /// The height of the next block to announce.
     pub(super) fn next(&self) -> Height {
         self.lock().next
     }
 
-    /// Tells all groups of what is executed, until the node stops.
+    /// Announces executed blocks to the groups until the node stops.
     pub(super) async fn run(api: Api) {
         let mut executed = api.service.status.watch_executed();
         loop {
@@ -114,7 +114,7 @@ impl Feed {
             while let Some(height) = api.feed.wanted(last) {
                 match api.chain.block(height) {
                     Ok(Some(seen)) => api.feed.lock().tell(&seen),
-                    // It is read again once it is mended, or the node stops.
+                    // Retry until the block has been repaired or the node stops.
                     Ok(None) | Err(_) => tokio::time::sleep(PAUSE).await,
                 }
                 tokio::task::yield_now().await;
@@ -126,7 +126,7 @@ impl Feed {
         }
     }
 
-    /// The next block to read, if there is one up to `last` and anybody who wants to know.
+    /// The next height to announce, up to `last`. Without subscribers, it skips to the end and returns `None`.
     fn wanted(&self, last: Height) -> Option<Height> {
         let mut groups = self.lock();
         if groups.all.is_empty() {
@@ -135,7 +135,7 @@ impl Feed {
         Some(groups.next).filter(|next| *next <= last)
     }
 
-    /// Nobody is told anything more: what they read ends.
+    /// Ends all current subscriptions, and with them their streams.
     pub(super) fn close(&self) {
         self.lock().all.clear();
     }
@@ -198,12 +198,13 @@ impl Group {
 }
 
 impl Subscription {
-    /// The next block that is wanted; an error where too many were missed, or there will be no more.
+    /// Waits for the height of the next matching block. Fails if the subscriber has lagged or the subscriptions are
+    /// closed.
     pub(super) async fn next(&mut self) -> Result<Height, broadcast::error::RecvError> {
         self.heights.recv().await
     }
 
-    /// Up to where everything was told and taken; none where something waits.
+    /// The height up to which the subscriber has received every announcement, or `None` if one is still queued.
     pub(super) fn through(&self) -> Option<Height> {
         let groups = self.feed.lock();
         self.heights.is_empty().then(|| groups.next.previous()).flatten()

@@ -1,6 +1,7 @@
-//! Keeps how single values of the ledger look in JSON: whole numbers as strings of digits, for many readers lose digits
-//! beyond 2^53; hashes and keys as hex; bytes as text exactly where they are UTF-8, else as `{"hex": "..."}`, so that
-//! both forms read back to the same bytes. Leaves whole objects to the routes.
+//! JSON representations of the ledger's scalar values.
+//!
+//! Integers are decimal strings, because many JSON parsers lose precision above 2^53. Hashes and keys are hex. Bytes
+//! are a string if they are valid UTF-8, and `{"hex": "..."}` otherwise, so both forms decode to the original bytes.
 
 use std::fmt::Display;
 
@@ -11,35 +12,35 @@ use quipu_ledger::operation::Version;
 use serde::{Serialize, Serializer};
 use utoipa::ToSchema;
 
-/// A whole number, as a string of digits.
+/// An unsigned integer, as a decimal string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ToSchema)]
 #[schema(value_type = String, pattern = "^[0-9]+$", example = "42")]
 pub(super) struct Number(u64);
 
-/// Thirty-two bytes, as 64 hex digits.
+/// A hash, id or public key: 32 bytes as 64 hex digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ToSchema)]
 #[schema(value_type = String, pattern = "^[0-9a-f]{64}$")]
 pub(super) struct Digest([u8; 32]);
 
-/// Bytes: as text where they are UTF-8, else as hex.
+/// Bytes: a string if they are valid UTF-8, otherwise an object with their hex encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(untagged)]
 pub(super) enum Text {
-    /// UTF-8.
+    /// Bytes that are valid UTF-8.
     Text(String),
-    /// Anything else.
+    /// Bytes that are not valid UTF-8.
     Hex {
-        /// Two digits a byte.
+        /// Two hex digits for each byte.
         hex: String,
     },
 }
 
-/// A transaction's place in the chain.
+/// The position of a transaction in the chain. It is also the version of the values that the transaction wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub(super) struct Place {
-    /// The block's height.
+    /// The height of the block.
     pub(super) height: Number,
-    /// The transaction's index in it.
+    /// The index of the transaction in the block.
     pub(super) position: Number,
 }
 
@@ -141,12 +142,12 @@ impl From<Version> for Place {
     }
 }
 
-/// A place as one word, as `after` and `next` of a history have it.
+/// Formats a version as `HEIGHT.POSITION`, as in the `after` and `next` of a history.
 pub(super) fn place_word(version: Version) -> impl Display {
     format!("{}.{}", version.height, version.position)
 }
 
-/// Reads `HEIGHT.POSITION`.
+/// Parses `HEIGHT.POSITION`.
 pub(super) fn read_place(word: &[u8]) -> Option<Version> {
     let (height, position) = str::from_utf8(word).ok()?.split_once('.')?;
     Some(Version {

@@ -13,13 +13,15 @@ use crate::client_protocol::{Answer, Call, Unavailable};
 /// How long a request waits for a fresh certified block. The leader adds at most one such block a second.
 const WAIT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(100);
-/// The greatest `max_age`: a year, in seconds.
+/// The largest `max_age`: a year, in seconds.
 const GREATEST_AGE: u32 = 31_536_000;
 
-/// Takes the parameter from the query.
+/// Removes and validates the `max_age` parameter.
 pub(super) fn max_age(asked: &mut Asked) -> Result<Option<u32>, Problem> {
     match asked.parameter("max_age")? {
-        Some(age) if age > GREATEST_AGE => Err(Problem::invalid(format!("'max_age' is 0 to {GREATEST_AGE} seconds"))),
+        Some(age) if age > GREATEST_AGE => Err(Problem::invalid(format!(
+            "'max_age' must be 0 to {GREATEST_AGE} seconds"
+        ))),
         age => Ok(age),
     }
 }
@@ -42,7 +44,8 @@ impl Api {
                 expires_at: Some(now),
             };
             match self.service.answer(lookup).await {
-                // A node that lacks old blocks says this when the block is there and only its certificate is missing.
+                // A node that lacks old blocks returns this when the new block exists and only its certificate is
+                // missing.
                 Answer::Unavailable(Unavailable::NotKnownHere { .. }) => {}
                 Answer::Unavailable(unavailable) => return Err(unavailable.into()),
                 _ => {}

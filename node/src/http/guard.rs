@@ -24,15 +24,15 @@ use super::settings::Settings;
 use super::visitors::Visitor;
 use super::{Api, explorer};
 
-/// Name of the cookie.
+/// The name of the session cookie.
 pub(super) const COOKIE: &str = "quipu_session";
-/// How long a login holds.
+/// The lifetime of a login session.
 const SESSION: Duration = Duration::from_secs(12 * 3600);
-/// Most logins at a time; the oldest one goes first.
+/// Maximum number of sessions. The oldest is evicted first.
 const MAX_SESSIONS: usize = 1024;
-/// Most session cookies of one request that are looked at.
+/// Maximum number of session cookies that are checked in one request.
 const MAX_SESSION_COOKIES: usize = 8;
-/// What browsers are told about every answer. Pages run only what comes from here, and nobody frames them.
+/// Security headers for every response. Pages may load resources only from this node, and cannot be framed.
 const HEADERS: [(HeaderName, &str); 6] = [
     (
         header::CONTENT_SECURITY_POLICY,
@@ -55,7 +55,7 @@ pub(crate) struct Guard {
     hosts: Vec<String>,
     origins: Vec<String>,
     credentials: Credentials,
-    /// The newest first.
+    /// Newest first.
     sessions: Mutex<VecDeque<Session>>,
 }
 
@@ -83,10 +83,13 @@ impl Guard {
         let host = match (request.uri.authority(), named.next(), named.next()) {
             (Some(authority), _, None) => authority.as_str(),
             (None, Some(host), None) => host.to_str().unwrap_or_default(),
-            _ => return Err(Problem::invalid("give the header Host once")),
+            _ => return Err(Problem::invalid("the request must have exactly one Host header")),
         };
         if !self.is_called(host) {
-            return Err(Problem::new(WRONG_HOST, format!("'{host}' is no name of this node")));
+            return Err(Problem::new(
+                WRONG_HOST,
+                format!("'{host}' is not an allowed host name for this node"),
+            ));
         }
         let Some(origin) = request.headers.get(header::ORIGIN) else {
             return Ok(());
@@ -100,7 +103,7 @@ impl Guard {
         }
         Err(Problem::new(
             FOREIGN_ORIGIN,
-            format!("the request comes from a page of '{origin}'"),
+            format!("the origin '{origin}' is not allowed"),
         ))
     }
 
@@ -118,7 +121,8 @@ impl Guard {
         }
     }
 
-    /// A name needs somebody who may point it elsewhere; an address means what it says, and so does `localhost`.
+    /// Whether `host` is an IP address, `localhost` or a configured name. Any other name could be rebound to this node
+    /// by its owner.
     fn is_called(&self, host: &str) -> bool {
         let name = match host.rsplit_once(':') {
             Some((name, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => name,
@@ -130,7 +134,7 @@ impl Guard {
             || self.hosts.iter().any(|known| known.eq_ignore_ascii_case(name))
     }
 
-    /// Checks the caller's token, or the cookie that it got for one.
+    /// Checks the caller's bearer token or session cookie.
     fn check_token(&self, headers: &HeaderMap) -> Result<Grant, Problem> {
         if let Some(grant) = self.credentials.anonymous() {
             return Ok(grant);
@@ -139,7 +143,7 @@ impl Guard {
             Some(token) => self.holder(token).map(|(_, grant)| grant),
             None => self
                 .find_session(headers)
-                .ok_or_else(|| Problem::new(UNAUTHORISED, "the request shows no token")),
+                .ok_or_else(|| Problem::new(UNAUTHORISED, "the request has no token or valid session")),
         }
     }
 
@@ -147,8 +151,9 @@ impl Guard {
         self.credentials.find(&fingerprint(token)).ok_or_else(unknown_token)
     }
 
-    /// Who the caller is, where everybody may look and few may change: whoever shows a token, or a program on this
-    /// machine that is no page of another site.
+    /// Authorises a write on a listener where reads are public, and returns the caller's name for the log.
+    ///
+    /// The caller needs a valid token, or must connect from loopback and pass the Host and Origin checks.
     pub(crate) fn may_change(&self, visitor: Visitor, request: &Parts) -> Result<String, Problem> {
         if let Some(token) = bearer(&request.headers)? {
             return self.holder(token).map(|(name, _)| name);
@@ -210,7 +215,7 @@ impl Guard {
     }
 }
 
-/// The token that the caller shows.
+/// The bearer token in the `Authorization` header, if that header is present.
 fn bearer(headers: &HeaderMap) -> Result<Option<&[u8]>, Problem> {
     let Some(shown) = headers.get(header::AUTHORIZATION) else {
         return Ok(None);
@@ -219,7 +224,7 @@ fn bearer(headers: &HeaderMap) -> Result<Option<&[u8]>, Problem> {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => Ok(Some(token)),
         _ => Err(Problem::new(
             UNAUTHORISED,
-            "the header Authorization is not `Bearer TOKEN`",
+            "the Authorization header must be `Bearer TOKEN`",
         )),
     }
 }
@@ -245,7 +250,7 @@ fn session_cookies(headers: &HeaderMap) -> Vec<Fingerprint> {
         .collect()
 }
 
-/// Before everything else: the caller's pace, the name that it uses, and where it comes from.
+/// Middleware for every request: applies the rate limit and the Host and Origin checks, and adds the security headers.
 pub(super) async fn every(State(api): State<Api>, visitor: Visitor, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     let checked = api.visitors.count(visitor).and_then(|()| api.guard.check_page(&parts));
@@ -262,7 +267,7 @@ pub(super) async fn every(State(api): State<Api>, visitor: Visitor, request: Req
     response
 }
 
-/// Before everything that tells of the ledger: the token.
+/// Middleware for the routes that serve ledger data: requires a token or a session, if the listener uses tokens.
 pub(super) async fn members(State(api): State<Api>, mut request: Request, next: Next) -> Response {
     match api.guard.check_token(request.headers()) {
         Ok(grant) => {

@@ -1,7 +1,7 @@
-//! Keeps the hashes of the newest blocks, so that a block is found by its hash: the store has no index of them, and
-//! whoever asks for a hash that there is not shall not make the node read a hundred thousand headers.
+//! In-memory index from block hash to height, for the newest blocks.
 //!
-//! Invariant: only executed blocks are here, and those never change. They are read when somebody asks, each one once.
+//! The store has no such index, and without this one every request for an unknown hash would read 100,000 headers. The
+//! index is filled on demand. It covers only executed blocks, which never change, so each hash is read once.
 
 use std::collections::VecDeque;
 
@@ -12,16 +12,16 @@ use tokio::sync::Mutex;
 use crate::client_protocol::Unavailable;
 use crate::client_service::ClientService;
 
-/// So many of the newest blocks are found.
+/// The number of newest blocks that can be found by hash.
 pub(super) const REMEMBERED: u64 = 100_000;
-/// Headers that are read at a time, before others have their turn.
+/// The number of hashes that are read before the task yields.
 const STRIDE: u64 = 1000;
 
-/// See the module.
+/// Finds the newest blocks by hash.
 #[derive(Default)]
 pub(super) struct Hashes(Mutex<Run>);
 
-/// Hashes of blocks that follow on each other.
+/// The hashes of consecutive blocks, starting at height `first`.
 #[derive(Default)]
 struct Run {
     first: u64,
@@ -29,7 +29,7 @@ struct Run {
 }
 
 impl Hashes {
-    /// The height of an executed block; `newest` is the last one.
+    /// Returns the height of the block with `hash`, if it is in the index. `newest` is the last executed height.
     pub(super) async fn find(
         &self,
         service: &ClientService,
@@ -54,7 +54,7 @@ impl Hashes {
 }
 
 impl Run {
-    /// Forgets what is below.
+    /// Evicts the hashes below height `first`.
     fn begin_at(&mut self, first: u64) {
         while self.first < first && self.hashes.pop_front().is_some() {
             self.first = self.first.saturating_add(1);

@@ -28,16 +28,16 @@ const MAX_BYTES_READ: usize = 32 * 1024 * 1024;
 /// A page ends once it lists this many bytes of keys and values.
 const MAX_BYTES_LISTED: usize = 2 * 1024 * 1024;
 
-/// One writing of a key.
+/// One version of a key.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct WritingView {
     namespace: String,
     key: Text,
-    /// Null where the key was deleted.
+    /// The value; null if the transaction deleted the key.
     value: Option<Text>,
     deleted: bool,
     version: Place,
-    /// The transaction.
+    /// The id of the transaction.
     id: Digest,
     #[serde(flatten)]
     origin: Origin,
@@ -46,47 +46,47 @@ pub(super) struct WritingView {
 /// The transaction that wrote a version. Every field is null if this node has pruned its block.
 #[derive(Debug, Default, Serialize, ToSchema)]
 struct Origin {
-    /// Time of the block, in ms since 1970.
+    /// The time of the block, in milliseconds since the Unix epoch.
     time: Option<Number>,
     sender: Option<Digest>,
     #[serde(flatten)]
     names: SenderNames,
     /// The first 20 operations of the transaction, without values.
     operations: Option<Vec<OperationOutline>>,
-    /// The number of all its operations.
+    /// The total number of operations in the transaction.
     operation_count: Option<Number>,
 }
 
-/// A page of what a key has held.
+/// A page of a key's history.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct HistoryPage {
-    /// The oldest first.
+    /// The versions, oldest first.
     entries: Vec<WritingView>,
-    /// What to give as `after` for the next page; null at the end.
+    /// Pass this as `after` to get the next page; null on the last page.
     next: Option<String>,
-    /// The block up to which this is all.
+    /// The history covers the blocks up to this height.
     height: Number,
 }
 
-/// What a key has held
+/// Get the history of a key
 #[utoipa::path(
     get,
     path = "/v1/history/{namespace}/{key}",
     operation_id = "get_history",
     tag = "state",
     params(
-        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "Where"),
-        ("key" = String, Path, description = "Percent-encoded, any byte; a slash as %2F"),
+        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "The namespace"),
+        ("key" = String, Path, description = "The key as percent-encoded bytes; write a slash as %2F"),
         ("after" = Option<String>, Query, pattern = r"^[0-9]+\.[0-9]+(-[0-9]+)?$",
             description = "The `next` of the previous page, or a version as HEIGHT.POSITION"),
-        ("at" = Option<Number>, Query, description = "Only versions up to this block; all if not given"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "At most so many; 100 if not given"),
+        ("at" = Option<Number>, Query, description = "Only versions up to this height; default: all"),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
         ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`: what this node has"),
+            description = "`linearizable` (default), or `local`, which may be stale"),
     ),
     responses(
-        (status = 200, description = "Who wrote it and what, the oldest first", body = HistoryPage),
-        (status = 404, description = "This node does not have blocks so old"),
+        (status = 200, description = "The versions, oldest first, with their transactions", body = HistoryPage),
+        (status = 404, description = "This node has pruned the required blocks or has not fetched them yet"),
     ),
 )]
 pub(super) async fn history(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {

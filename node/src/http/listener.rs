@@ -1,7 +1,8 @@
-//! Accepts HTTP/1 connections, counts them against their client's quota, terminates TLS, and closes stalled ones.
+//! The HTTP/1 listener. It accepts connections, counts them against their client's quota, terminates TLS, and closes
+//! stalled ones.
 //!
-//! A request head must arrive within [`HEAD_WAIT`] and fit into [`HEAD_BYTES`]. A response may take any time, as long
-//! as the client reads some of it every [`WRITE_WAIT`].
+//! A request head must arrive within [`HEAD_TIMEOUT`] and fit into [`MAX_HEAD_BYTES`]. A response may take any time, as
+//! long as the client reads some of it every [`WRITE_TIMEOUT`].
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
@@ -31,23 +32,23 @@ use super::visitors::{Seat, Visitor, Visitors};
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_WAIT: Duration = Duration::from_secs(5);
-/// How long the head of a request may take, and how long a quiet connection is kept.
+/// How long the head of a request may take, and how long an idle connection is kept.
 const HEAD_WAIT: Duration = Duration::from_secs(15);
-/// Longest head of a request, bytes.
+/// Maximum size of a request head, in bytes.
 const HEAD_BYTES: usize = 32 * 1024;
-/// Most headers of a request.
+/// Maximum number of headers in a request.
 const MAX_HEADERS: usize = 64;
-/// A caller that has taken nothing of its answer for so long is gone.
+/// A client that reads nothing of its response for this long is disconnected.
 const WRITE_WAIT: Duration = Duration::from_secs(20);
-/// Most unsent bytes in a socket. Without a limit, Linux reports a socket as writable only after a third of its buffer
-/// of several megabytes has drained, and a client that reads slowly would look stalled.
+/// Maximum unsent bytes in a socket. Without a limit, Linux reports a socket as writable only after a third of its
+/// buffer of several megabytes has drained, and a client that reads slowly would look stalled.
 const UNSENT_BYTES: u32 = 32 * 1024;
-/// How long answers may take that are under way when the node stops.
+/// How long shutdown waits for responses in progress.
 const DRAIN_WAIT: Duration = Duration::from_millis(500);
-/// Pause after the system had no more connections to give.
+/// Delay after `accept` fails, for example because the process is out of file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What a listener serves, and to whom.
+/// The routes, credentials and limits of a listener.
 pub(crate) struct Site {
     pub(crate) credentials: Credentials,
     pub(crate) proxy: Proxy,
@@ -55,7 +56,7 @@ pub(crate) struct Site {
     pub(crate) router: Router,
 }
 
-/// Serves until told to stop.
+/// Accepts and serves connections until `stop` changes.
 pub(crate) async fn serve(listener: TcpListener, site: Site, mut stop: watch::Receiver<bool>) {
     let site = Arc::new(site);
     let connections = GracefulShutdown::new();
@@ -67,13 +68,13 @@ pub(crate) async fn serve(listener: TcpListener, site: Site, mut stop: watch::Re
         match accepted {
             Ok((stream, from)) => {
                 let Some(seat) = site.visitors.connect(Visitor::from(from.ip())) else {
-                    tracing::debug!(%from, "a connection too many");
+                    tracing::debug!(%from, "connection limit reached; connection rejected");
                     continue;
                 };
                 tokio::spawn(begin(stream, from, seat, Arc::clone(&site), connections.watcher()));
             }
             Err(error) => {
-                tracing::warn!(%error, "no connection could be taken");
+                tracing::warn!(%error, "could not accept a connection");
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -83,10 +84,10 @@ pub(crate) async fn serve(listener: TcpListener, site: Site, mut stop: watch::Re
 }
 
 async fn begin(stream: TcpStream, from: SocketAddr, seat: Seat, site: Arc<Site>, watcher: Watcher) {
-    // Answers are written as a whole: there is nothing to wait for.
+    // Responses are written whole, so Nagle's algorithm would only add latency.
     let _as_fast_as_it_goes = stream.set_nodelay(true);
     let _best_effort = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES);
-    // Below TLS, so that every byte that the socket takes counts as progress.
+    // The timeout wraps the socket below TLS, so that every byte that the socket accepts counts as progress.
     let mut stream = TimeoutStream::new(stream);
     stream.set_write_timeout(Some(WRITE_WAIT));
     let stream = Box::pin(stream);
@@ -95,11 +96,11 @@ async fn begin(stream: TcpStream, from: SocketAddr, seat: Seat, site: Arc<Site>,
         Some(tls) => match timeout(HANDSHAKE_WAIT, tls.accept(stream)).await {
             Ok(Ok(stream)) => talk(stream, from.ip(), seat, site, watcher).await,
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err("the handshake took too long".to_owned()),
+            Err(_) => Err("the TLS handshake timed out".to_owned()),
         },
     };
     if let Err(error) = ended {
-        tracing::debug!(%from, error, "a connection has ended");
+        tracing::debug!(%from, error, "connection closed with an error");
     }
 }
 

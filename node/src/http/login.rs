@@ -1,4 +1,4 @@
-//! Keeps the routes by which a page trades a token for a cookie, and gives it back.
+//! Login and logout routes, with which a web page exchanges a token for a session cookie.
 
 use axum::body::Body;
 use axum::extract::State;
@@ -13,21 +13,21 @@ use super::body::{self, Kind};
 use super::problem::{Problem, WRONG_TYPE};
 use super::visitors::Room;
 
-/// Longest body.
+/// Maximum size of a login body, in bytes.
 const MAX_BODY: usize = 4096;
 
-/// Who logs in.
+/// A login request.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Login {
-    /// A token of the node's configuration.
+    /// A token whose hash is in the node's configuration.
     token: String,
 }
 
-/// Log in for a cookie
+/// Log in
 ///
-/// For pages, whose `EventSource` can send no token. Where the node has no tokens, there is nothing to log in for, and
-/// no cookie comes.
+/// Exchanges a token for a session cookie. Web pages need this because `EventSource` cannot send a token. If the node
+/// requires no token, the request succeeds without setting a cookie.
 #[utoipa::path(
     post,
     path = "/login",
@@ -35,8 +35,8 @@ pub(super) struct Login {
     tag = "session",
     request_body = Login,
     responses(
-        (status = 204, description = "The cookie holds for twelve hours"),
-        (status = 401, description = "The node does not know the token"),
+        (status = 204, description = "Logged in; the cookie is valid for 12 hours"),
+        (status = 401, description = "The token is unknown"),
     ),
     security(()),
 )]
@@ -49,7 +49,7 @@ pub(super) async fn log_in(
 ) -> Result<Response, Problem> {
     asked.end()?;
     if body::kind(&headers)? != Kind::Json {
-        return Err(Problem::new(WRONG_TYPE, "give the token as JSON: {\"token\": \"...\"}"));
+        return Err(Problem::new(WRONG_TYPE, "send the token as JSON: {\"token\": \"...\"}"));
     }
     let Login { token } = body::json(&body::read(body, MAX_BODY, &mut room).await?)?;
     Ok(match api.guard.log_in(token.as_bytes(), &headers)? {
@@ -64,7 +64,7 @@ pub(super) async fn log_in(
     path = "/logout",
     operation_id = "log_out",
     tag = "session",
-    responses((status = 204, description = "The cookie holds no longer")),
+    responses((status = 204, description = "The session has ended and its cookie is deleted")),
     security(()),
 )]
 pub(super) async fn log_out(State(api): State<Api>, asked: Asked, headers: HeaderMap) -> Result<Response, Problem> {

@@ -1,7 +1,7 @@
 //! Cache of past memberships, which give the names of members and nodes at a height.
 //!
-//! Every header names the membership block in force. A node has all membership blocks, even if it prunes or has joined
-//! from a snapshot.
+//! Every header references the membership block in force. A node has all membership blocks, even if it prunes or has
+//! joined from a snapshot.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,10 +1,15 @@
-//! Keeps the HTTP API of a node, and the explorer: what a member needs that does not speak QUIC.
+//! The node's HTTP API and web explorer, for clients that do not use QUIC.
 //!
-//! It serves through [`ClientService`], as every other client is served: the same admission, the same linearizable
-//! reads, the same shares. It has threads of its own that yield to those which order and execute, so whoever reads does
-//! not slow down who writes. One file for each resource; `guard` says who may call, `visitors` how much each may take,
-//! `listener` how long; `feed` tells subscribers of new blocks. Invariant: no route takes a lock that ordering waits
-//! for, and no answer waits for its reader without room for it. Leaves keys of members to them: nothing is signed here.
+//! Requests go through [`ClientService`], so they get the same admission checks, linearizable reads and quotas as QUIC
+//! clients. HTTP has its own threads with a lower priority than consensus and execution, so read load does not slow
+//! down writes. The node never signs for a client.
+//!
+//! Each resource has its own module. [`AccessControl`] decides who may call, [`ClientLimits`] enforces the quotas of
+//! each address, the listener enforces timeouts, and [`Subscriptions`] notifies event streams of new blocks.
+//!
+//! Invariants:
+//! - No route takes a lock that consensus waits for.
+//! - A large response counts against its client's memory quota until it has been sent.
 
 mod asked;
 mod blocks;
@@ -71,59 +76,59 @@ use self::visitors::Visitors;
 use crate::client_protocol::{Answer, Call};
 use crate::client_service::ClientService;
 
-/// Threads for all of HTTP.
+/// Worker threads of the HTTP runtime.
 const THREADS: usize = 2;
-/// Threads that stand in for those that wait for the disk: so many answers are in the making at a time.
+/// Maximum number of blocking threads. It bounds the requests that wait for the disk at the same time.
 const STAND_INS: usize = 16;
-/// How much these threads yield to the others, as `nice` counts.
+/// The `nice` increment of the HTTP threads.
 const YIELDING: i32 = 5;
-/// Connections that wait to be taken.
+/// The TCP listen backlog.
 const BACKLOG: u32 = 1024;
-/// How long a caller waits for a proof that could not be made yet, and how often it is tried meanwhile: the signatures
-/// of a majority come soon after a block, and are stored soon after that.
+/// How long a request waits for the certificate that its proof needs, and the polling interval. A certificate is
+/// normally complete and stored soon after its block.
 const PROOF_WAIT: Duration = Duration::from_secs(1);
 const PROOF_PAUSE: Duration = Duration::from_millis(20);
-/// How long a page of another site may remember that it may call.
+/// How long a browser may cache a CORS preflight response.
 const CORS_AGE: Duration = Duration::from_secs(600);
 
-/// Why the API did not start.
+/// Why an HTTP listener could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
-    /// The address cannot be listened on.
+    /// The listen address could not be bound.
     #[error(
-        "cannot listen on TCP {address}: {source}; is another program there? The addresses stand under [http] and \
-         [operations] in node.toml"
+        "cannot listen on TCP {address}: {source}; is another program using it? The addresses are set under \
+             [http] and [operations] in node.toml"
     )]
     Listen {
-        /// The address.
+        /// The configured listen address.
         address: SocketAddr,
-        /// What the system said.
+        /// The error from the operating system.
         source: std::io::Error,
     },
-    /// Certificate or key cannot be used.
+    /// The TLS certificate or key cannot be used.
     #[error("{path}: {message}")]
     Tls {
-        /// Which file.
+        /// The path of the certificate or key file.
         path: PathBuf,
-        /// Why.
+        /// What is wrong with the file.
         message: String,
     },
-    /// No thread could be started.
+    /// The runtime's threads could not be spawned.
     #[error("the threads of the HTTP API could not be started: {0}")]
     Threads(std::io::Error),
 }
 
-/// What the API tells of its node that stands in no call.
+/// The identity of the node and its network, which the API needs in addition to the client service.
 pub struct About {
-    /// The network.
+    /// The network id.
     pub network: NetworkId,
-    /// Its name.
+    /// The name of the network.
     pub name: String,
-    /// The node's key: it asks the other nodes where they stand.
+    /// The node's key, with which it requests the status of the other nodes.
     pub key: SecretKey,
 }
 
-/// What all routes share.
+/// A shared handle to the state of all routes.
 #[derive(Clone)]
 struct Api(Arc<Parts>);
 
@@ -136,7 +141,7 @@ struct Parts {
     feed: Arc<Feed>,
     neighbours: Neighbours,
     hashes: Hashes,
-    /// Held by whoever reads much of the chain: one at a time.
+    /// A single permit for long scans of the chain, so that they run one at a time.
     searches: Semaphore,
 }
 
@@ -165,7 +170,7 @@ impl Api {
         }))
     }
 
-    /// Asks as every client does.
+    /// Sends a request to the client service, and converts `Unavailable` into a problem.
     async fn call(&self, call: Call) -> Result<Answer, Problem> {
         match self.service.answer(call).await {
             Answer::Unavailable(unavailable) => Err(unavailable.into()),
@@ -173,7 +178,7 @@ impl Api {
         }
     }
 
-    /// Asks for a proof, and again for a moment where no majority has signed yet what it takes.
+    /// Requests a proof, and retries for up to [`PROOF_TIMEOUT`] while the certificate that it needs is missing.
     async fn prove(&self, call: Call) -> Result<Answer, Problem> {
         let begun = Instant::now();
         loop {
@@ -185,7 +190,7 @@ impl Api {
     }
 }
 
-/// A running API.
+/// A running HTTP API server.
 pub struct Http {
     address: SocketAddr,
     feed: Arc<Feed>,
@@ -195,10 +200,10 @@ pub struct Http {
 }
 
 impl Http {
-    /// Listens and serves.
+    /// Binds the listen address and starts serving on a new runtime. TLS files are resolved relative to `dir`.
     ///
     /// # Errors
-    /// [`HttpError`]; nothing runs then.
+    /// [`HttpError`] if the credentials, the threads or the listener cannot be set up. Nothing is left running.
     pub fn start(
         settings: &Settings,
         dir: &Path,
@@ -256,13 +261,13 @@ impl Http {
         })
     }
 
-    /// Where it listens.
+    /// The address that the server is bound to.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Takes no more requests, and ends what runs.
+    /// Stops accepting connections, ends the event streams, and waits briefly for responses in progress.
     pub async fn close(mut self) {
         self.feed.close();
         let _ended_already = self.stop.send(true);
@@ -278,7 +283,7 @@ impl Drop for Http {
     }
 }
 
-/// At most half of the files that the process may open: without one for itself, the store fails and the node stops.
+/// Caps the connection limit at half of the open-file limit. If the store cannot open a file, the node halts.
 fn most_connections(wanted: usize) -> usize {
     let files = rustix::process::getrlimit(Resource::Nofile).current;
     let half = files.map_or(wanted, |files| usize::try_from(files / 2).unwrap_or(wanted));
@@ -286,18 +291,18 @@ fn most_connections(wanted: usize) -> usize {
         tracing::warn!(
             wanted,
             most = half,
-            "http.max_connections is more than the limit of open files allows"
+            "http.max_connections exceeds half of the limit of open files; using that half instead"
         );
     }
     wanted.min(half)
 }
 
 fn yield_to_others() {
-    // Where the system does not let it, it runs as the others do.
+    // Best effort: if this fails, the thread keeps its normal priority.
     let _niceness = rustix::process::nice(YIELDING);
 }
 
-/// Listens at an address; answers with the one that it got, too, for a port 0 lets the system choose.
+/// Binds a TCP listener. Also returns the bound address, which differs from `address` if its port is 0.
 pub(crate) fn open(address: SocketAddr) -> Result<(SocketAddr, TcpListener), HttpError> {
     let opened = || {
         let socket = if address.is_ipv4() {
@@ -340,7 +345,7 @@ fn router(settings: &Settings, api: &Api) -> Router {
         .method_not_allowed_fallback(wrong_method)
         .fallback(explorer::serve);
     let router = router.layer(from_fn_with_state(api.clone(), guard::every));
-    // Outermost, so that a page that may call also hears why it was refused.
+    // CORS is the outermost layer, so that an allowed origin can also read error responses.
     let router = if settings.origins.is_empty() {
         router
     } else {
@@ -350,10 +355,10 @@ fn router(settings: &Settings, api: &Api) -> Router {
 }
 
 pub(crate) async fn wrong_method(method: Method, uri: Uri) -> Problem {
-    Problem::new(WRONG_METHOD, format!("'{}' does not take {method}", uri.path()))
+    Problem::new(WRONG_METHOD, format!("'{}' does not support {method}", uri.path()))
 }
 
-/// What browsers ask before pages of the listed sites may call.
+/// The CORS policy for the configured origins.
 fn cors(settings: &Settings) -> CorsLayer {
     let origins = settings
         .origins

@@ -1,7 +1,7 @@
-//! Keeps the routes that tell who takes part, and where each node stands.
+//! Routes for the network's membership and for the status of its nodes.
 //!
-//! Invariant: a node is asked by others at most once a second, however many look: what it said is remembered for so
-//! long. One that does not answer is shown with what is known of it.
+//! The statuses of the other nodes are cached for one second, so this node polls them at most once a second, however
+//! many clients ask. A node that does not respond is listed as `unreachable`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,20 +26,20 @@ use crate::client::{Client, ClientSettings, Endpoint};
 use crate::client_protocol::{Accused, Answer, Call, ClockStatus, DiskStatus, NodeStatus};
 use crate::config::Contact;
 
-/// How long another node may take to say where it stands.
+/// Deadline of a status request to another node.
 const ASK: Duration = Duration::from_secs(1);
-/// How long its answer serves everybody who asks.
+/// How long the statuses of the other nodes are cached.
 const FRESH: Duration = Duration::from_secs(1);
 
-/// The network and who takes part in it.
+/// The network and its current membership.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct NetworkView {
-    /// Its id: the hash of its genesis.
+    /// The network id, which is the hash of its genesis.
     network: Digest,
     name: String,
-    /// What orders transactions.
+    /// The consensus algorithm: `raft`.
     engine: &'static str,
-    /// The block with this membership.
+    /// The height of the block that holds this membership.
     membership: Number,
     /// The longest allowed time between submitting a transaction and its expiry, in milliseconds.
     max_lifetime_ms: Number,
@@ -49,29 +49,29 @@ pub(super) struct NetworkView {
     namespaces: Vec<NamespaceView>,
 }
 
-/// A party to the network.
+/// An organisation in the network.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct OrganisationView {
     name: String,
-    /// Its administrator's.
+    /// The public key of the organisation's administrator.
     key: Digest,
 }
 
-/// A node as the chain names it.
+/// A node in the membership.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct NodeView {
     slot: Number,
     name: String,
     organisation: String,
     key: Digest,
-    /// `host:port`, for QUIC.
+    /// The node's QUIC address, as `host:port`.
     address: String,
     role: Vote,
-    /// Whether it leads now, as far as this node knows.
+    /// Whether this is the current leader, according to the responding node.
     leader: bool,
 }
 
-/// Whether a node votes.
+/// Whether a node is a voter or a non-voting learner.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum Vote {
@@ -79,7 +79,7 @@ enum Vote {
     Learner,
 }
 
-/// Someone who may send transactions.
+/// A client account that may submit transactions.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct MemberView {
     name: String,
@@ -88,96 +88,99 @@ pub(super) struct MemberView {
     roles: Vec<String>,
 }
 
-/// A namespace.
+/// A namespace and its write permissions.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct NamespaceView {
     name: String,
-    /// Who may write there: `everyone`, `role NAME`, `organisation NAME` or `member NAME`.
+    /// The grants that allow writing: `everyone`, `role NAME`, `organisation NAME` or `member NAME`.
     writers: Vec<String>,
 }
 
-/// Where each node stands.
+/// The status of every node.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct NodesView {
     nodes: Vec<StatusView>,
 }
 
-/// Where a node stands. Of one that does not answer only name and slot are known.
+/// The status of a node. For an unreachable node, only the network, name and slot are known.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct StatusView {
     network: Digest,
     name: String,
     slot: Number,
-    /// `leader`, `follower`, `candidate`, `learner`, `waiting`, `recovering`; `unreachable` where it does not answer.
+    /// `leader`, `follower`, `candidate`, `learner`, `waiting` or `recovering`; `unreachable` if it did not respond.
     role: String,
     term: Option<Number>,
-    /// Name of the node that it believes to lead.
+    /// The name of the current leader, according to this node.
     leader: Option<String>,
-    /// Its last block.
+    /// The height of the last block in the node's log, which may be uncommitted.
     height: Option<Number>,
-    /// The last block that it has executed.
+    /// The height of the last block that the node has executed.
     executed: Option<Number>,
-    /// The last block that it has a certificate for.
+    /// The height of the last block for which the node has a certificate.
     certified: Option<Number>,
-    /// Hash of its last block.
+    /// The hash of the last block in the node's log.
     tip: Option<Digest>,
-    /// Transactions that wait for a block.
+    /// The number of transactions that are waiting for a block.
     waiting: Option<Number>,
-    /// Of its program.
+    /// The version of the node's software.
     version: Option<String>,
     disk: Option<DiskView>,
     clock: Option<ClockView>,
-    /// Who has lied, as it can prove.
+    /// The nodes against which this node holds evidence of misbehaviour.
     accused: Vec<AccusedView>,
 }
 
-/// A node's disk.
+/// The disk space of a node.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct DiskView {
-    /// Bytes that are free.
+    /// Free space, in bytes.
     free: Number,
-    /// Below so many it takes no blocks.
+    /// The node stops accepting blocks when it has fewer free bytes than this.
     floor: Number,
-    /// Whether it takes none now.
+    /// Whether the node has stopped accepting blocks for lack of space.
     full: bool,
 }
 
-/// A node's clock, beside those of the others.
+/// The skew of a node's clock against those of the voters.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct ClockView {
-    /// So far ahead of their median, ms; negative where it is behind.
+    /// Milliseconds by which the clock is ahead of the median; negative if it is behind.
     #[schema(pattern = "^-?[0-9]+$")]
     ahead_ms: String,
-    /// Whether that is too far to lead.
+    /// Whether the skew is too large for the node to stand for election.
     wrong: bool,
 }
 
-/// A node that has lied.
+/// A node that has provably misbehaved.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct AccusedView {
     slot: Number,
-    /// What it did, in words.
+    /// A description of the misbehaviour.
     lie: String,
 }
 
-/// The network and who takes part
+/// Get the network and its membership
 #[utoipa::path(
     get,
     path = "/v1/network",
     operation_id = "get_network",
     tag = "network",
-    responses((status = 200, description = "As committed when the request came in, or later", body = NetworkView)),
+    responses((status = 200, description = "The current membership (a linearizable read)", body = NetworkView)),
 )]
 pub(super) async fn network(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
     asked.end()?;
     let Answer::Block { block: Some(block), .. } = api.call(Call::Membership).await? else {
-        return Err(Problem::new(INTERNAL, "the membership in force is not here"));
+        return Err(Problem::new(
+            INTERNAL,
+            "this node does not have the current membership block",
+        ));
     };
     let block = Block::decode(&block).map_err(|error| Problem::new(INTERNAL, error.to_string()))?;
     let Items::Membership(record) = &block.body().items else {
         return Err(Problem::new(
             INTERNAL,
-            "the membership in force is in no membership block",
+            "the block of the current membership is not a membership block",
         ));
     };
     let (members, leader) = (record.membership(), api.service.status.get().leader);
@@ -206,13 +209,13 @@ pub(super) async fn network(State(api): State<Api>, room: Room, asked: Asked) ->
     })
 }
 
-/// Where this node stands
+/// Get the status of this node
 #[utoipa::path(
     get,
     path = "/v1/status",
     operation_id = "get_status",
     tag = "network",
-    responses((status = 200, description = "As it sees itself", body = StatusView)),
+    responses((status = 200, description = "The status that this node reports", body = StatusView)),
 )]
 pub(super) async fn status(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
     asked.end()?;
@@ -220,13 +223,13 @@ pub(super) async fn status(State(api): State<Api>, room: Room, asked: Asked) -> 
     room.json(&StatusView::new(&status, &members))
 }
 
-/// Where all nodes stand
+/// Get the status of all nodes
 #[utoipa::path(
     get,
     path = "/v1/nodes",
     operation_id = "list_nodes",
     tag = "network",
-    responses((status = 200, description = "As each of them says, within the last second", body = NodesView)),
+    responses((status = 200, description = "Each node's own report, cached for one second", body = NodesView)),
 )]
 pub(super) async fn nodes(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
     asked.end()?;
@@ -247,7 +250,7 @@ pub(super) async fn nodes(State(api): State<Api>, room: Room, asked: Asked) -> R
     room.json(&NodesView { nodes })
 }
 
-/// The other nodes, asked as one of them.
+/// Fetches and caches the statuses of the other nodes. It authenticates with this node's key.
 pub(super) struct Neighbours {
     key: SecretKey,
     told: Mutex<Option<(Instant, Arc<[NodeStatus]>)>>,
@@ -259,7 +262,7 @@ impl Neighbours {
         Self { key, told }
     }
 
-    /// What they say of themselves.
+    /// Returns the statuses of the other nodes that responded, from the cache if it is fresh.
     async fn ask(&self, members: &Membership, contacts: &[Contact], own: u32) -> Arc<[NodeStatus]> {
         let mut told = self.told.lock().await;
         if let Some((_, statuses)) = told.as_ref().filter(|(when, _)| when.elapsed() < FRESH) {

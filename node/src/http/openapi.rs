@@ -1,7 +1,6 @@
-//! Keeps the description of the API, made from the routes themselves, at `/openapi.json`.
+//! The API description at `/openapi.json`, generated from the annotations of the routes.
 //!
-//! Invariant: every route says what it answers where all goes well; what may go wrong is the same everywhere, and is
-//! added here.
+//! Each route declares its own responses. The error responses that routes have in common are added here.
 
 use std::sync::LazyLock;
 
@@ -15,33 +14,33 @@ use utoipa::{Modify, OpenApi};
 use super::problem::Problem;
 use super::{blocks, events, history, login, network, search, state, transactions};
 
-/// What a caller may hear from every route.
+/// Error responses of every route.
 const EVERYWHERE: [(&str, &str); 6] = [
     ("400", "The request is not valid"),
-    ("403", "The caller may not do this, or its page may not"),
-    ("421", "The node is not called so"),
-    ("429", "Too many requests; come again after Retry-After"),
-    ("500", "The node could not do it; its log says why"),
-    ("503", "The node cannot do it now; come again after Retry-After"),
+    ("403", "The origin is not allowed, or the sender lacks permission"),
+    ("421", "The Host header is not allowed"),
+    ("429", "Too many requests; retry after the time in Retry-After"),
+    ("500", "Internal error; see the node's log"),
+    ("503", "Temporarily unavailable; retry after the time in Retry-After"),
 ];
 
-/// What it may hear where it sends a body.
+/// Error responses of the routes that take a body.
 const OF_BODIES: [(&str, &str); 3] = [
     ("408", "The request did not arrive in time"),
-    ("413", "The request is too long"),
-    ("415", "The body is of a type that is not taken"),
+    ("413", "The request is too large"),
+    ("415", "The Content-Type is missing or not supported"),
 ];
 
-/// What it may hear from what tells of the ledger.
-const OF_MEMBERS: [(&str, &str); 1] = [("401", "A token is needed")];
+/// Error responses of the routes that require a token.
+const OF_MEMBERS: [(&str, &str); 1] = [("401", "The token is missing or unknown")];
 
 #[derive(OpenApi)]
 #[openapi(
     info(
         title = "Quipu node",
-        description = "What a node of a Quipu network serves over HTTP. Whole numbers are strings of digits, bytes are \
-                       text where they are UTF-8 and else `{\"hex\": \"...\"}`. What goes wrong is told as \
-                       `application/problem+json` with a stable `code`.",
+        description = "The HTTP API of a Quipu node. Heights, counts and times are decimal strings. Bytes are a \
+             string if they are valid UTF-8, otherwise `{\"hex\": \"...\"}`. Errors are \
+             `application/problem+json` with a stable `code`.",
     ),
     servers((url = ".", description = "The node that serves this document, also under a sub-path of a proxy")),
     paths(
@@ -95,7 +94,7 @@ impl Modify for Refusals {
     }
 }
 
-/// The document.
+/// Generates the API description.
 pub(super) fn document() -> Document {
     Described::openapi()
 }

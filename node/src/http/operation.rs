@@ -78,7 +78,7 @@ enum ConditionOutline {
     Present,
     /// The key's value has this version.
     Version(Place),
-    /// The key has a certain value. Always null here; the transaction has it.
+    /// The key has a specific value. It is always null here; get the transaction to see it.
     Value(Option<Text>),
 }
 

@@ -1,5 +1,6 @@
-//! Keeps what a caller is told that does not get what it asked for: `application/problem+json` (RFC 9457), with a
-//! stable code for programs and a hint for people. Invariant: a code means the same for ever, and has one status.
+//! Error responses as `application/problem+json` (RFC 9457), with a stable code for programs and a hint for people.
+//!
+//! Invariant: a code never changes its meaning, and always has the same HTTP status.
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -9,25 +10,25 @@ use utoipa::ToSchema;
 use super::forms::Number;
 use crate::client_protocol::{Rejection, Unavailable};
 
-/// Why a request was not served.
+/// An error response (RFC 9457).
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct Problem {
-    /// `urn:quipu:problem:CODE`.
+    /// The problem type: `urn:quipu:problem:CODE`.
     #[serde(rename = "type")]
     #[schema(value_type = String)]
     kind: Box<str>,
-    /// The same for every problem of this code.
+    /// A short summary, which is the same for every problem with this code.
     title: &'static str,
-    /// The status of the answer.
+    /// The HTTP status code.
     status: u16,
-    /// What happened here.
+    /// What went wrong with this request.
     #[schema(value_type = String)]
     detail: Box<str>,
-    /// For programs.
+    /// The stable error code. Programs should match on this field.
     code: &'static str,
-    /// What to do.
+    /// What to do about the error.
     hint: &'static str,
-    /// When to try again, ms; the header `Retry-After` has whole seconds.
+    /// How long to wait before retrying, in milliseconds. The `Retry-After` header has this in whole seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_after_ms: Option<u64>,
     /// With `not_known_here`: the height from which this node has every block.
@@ -35,130 +36,132 @@ pub(crate) struct Problem {
     known_from: Option<Number>,
 }
 
-/// Code, status, title and hint of each problem.
+/// The code, status, title and hint of a problem type.
 pub(crate) type Kind = (&'static str, StatusCode, &'static str, &'static str);
 
-const SIGN_AGAIN: &str = "make the transaction again, and sign it anew";
+const SIGN_AGAIN: &str = "correct the transaction and sign it again";
 
 pub(super) const INVALID: Kind = (
     "invalid_request",
     StatusCode::BAD_REQUEST,
     "The request is not valid",
-    "see /openapi.json for what this route takes",
+    "see /openapi.json for the parameters and body of this route",
 );
 pub(super) const UNAUTHORISED: Kind = (
     "unauthorized",
     StatusCode::UNAUTHORIZED,
-    "A token is needed",
-    "send `Authorization: Bearer TOKEN`, or log in at /login of the explorer; the node's configuration lists who may",
+    "A valid token is required",
+    "send `Authorization: Bearer TOKEN`, or log in through the explorer; tokens are set in the node's \
+         configuration",
 );
 pub(super) const FOREIGN_ORIGIN: Kind = (
     "foreign_origin",
     StatusCode::FORBIDDEN,
-    "Pages of other web sites may not call this node",
-    "list the site under `origins` in [http] of the node's configuration, if you trust it",
+    "The origin is not allowed",
+    "if you trust the site, add it to `origins` in [http] of the node's configuration",
 );
 pub(super) const WRONG_HOST: Kind = (
     "wrong_host",
     StatusCode::MISDIRECTED_REQUEST,
-    "This node is not called so",
-    "call it by its address; the HTTP API also answers to names under `hosts` in [http] of its configuration",
+    "The host name is not allowed",
+    "use the node's IP address; the HTTP API also accepts the names under `hosts` in [http] of its \
+         configuration",
 );
 pub(super) const NO_ROUTE: Kind = (
     "no_route",
     StatusCode::NOT_FOUND,
-    "There is nothing at this path",
-    "see /openapi.json for what there is",
+    "The route does not exist",
+    "see /openapi.json for the available routes",
 );
 pub(super) const NOT_FOUND: Kind = (
     "not_found",
     StatusCode::NOT_FOUND,
-    "There is no such thing",
-    "look at another height, or ask again once it is committed",
+    "Not found",
+    "check the request, try another height, or retry after the data is committed",
 );
 pub(super) const WRONG_METHOD: Kind = (
     "wrong_method",
     StatusCode::METHOD_NOT_ALLOWED,
-    "This path does not take that method",
-    "the header Allow has those that it takes",
+    "The method is not allowed for this path",
+    "the Allow header lists the supported methods",
 );
 pub(crate) const SLOW: Kind = (
     "slow_request",
     StatusCode::REQUEST_TIMEOUT,
     "The request did not arrive in time",
-    "send it in one piece",
+    "send the request again without pauses",
 );
 pub(super) const NOT_CERTIFIED: Kind = (
     "not_certified",
     StatusCode::CONFLICT,
-    "No majority has signed it yet",
-    "ask again in a moment",
+    "Not certified yet",
+    "retry in a moment, when a majority of the voters has signed the block",
 );
 pub(crate) const TOO_LARGE: Kind = (
     "too_large",
     StatusCode::PAYLOAD_TOO_LARGE,
-    "The request is too long",
-    "send less at a time",
+    "The request is too large",
+    "send a smaller request",
 );
 pub(super) const WRONG_TYPE: Kind = (
     "wrong_media_type",
     StatusCode::UNSUPPORTED_MEDIA_TYPE,
-    "The body is of a type that is not taken here",
-    "see /openapi.json for what this route takes",
+    "The content type is not supported",
+    "see /openapi.json for the content types of this route",
 );
 pub(super) const TOO_FAST: Kind = (
     "too_many_requests",
     StatusCode::TOO_MANY_REQUESTS,
-    "Too many requests of one address",
-    "go slower, or raise `requests_per_second` in [http] of the node's configuration",
+    "Too many requests from this address",
+    "reduce the request rate, or raise `requests_per_second` in [http] of the node's configuration",
 );
 const MALFORMED: Kind = (
     "malformed",
     StatusCode::BAD_REQUEST,
-    "That is no signed transaction",
-    "send the bytes as they were signed; ledger/FORMAT.md describes them",
+    "The body is not a signed transaction",
+    "send the bytes exactly as they were signed; ledger/FORMAT.md specifies the format",
 );
 const REFUSED: Kind = (
     "",
     StatusCode::UNPROCESSABLE_ENTITY,
-    "The transaction was refused",
+    "The transaction was rejected",
     SIGN_AGAIN,
 );
 const NOT_ALLOWED: Kind = (
     "",
     StatusCode::FORBIDDEN,
-    "The sender may not do this",
-    "ask an administrator for the right; /v1/network shows who has which",
+    "The sender does not have permission",
+    "ask an administrator for access; /v1/network lists the members and the writers of each namespace",
 );
 const BUSY: Kind = (
     "busy",
     StatusCode::SERVICE_UNAVAILABLE,
     "The node is busy",
-    "send the same again after the time in Retry-After",
+    "retry the same request after the time in Retry-After",
 );
 const UNAVAILABLE: Kind = (
     "",
     StatusCode::SERVICE_UNAVAILABLE,
-    "The node cannot serve this now",
-    "try again in a moment, or ask another node",
+    "The node is temporarily unavailable",
+    "retry in a moment, or try another node",
 );
 const NOT_KNOWN: Kind = (
     "not_known_here",
     StatusCode::NOT_FOUND,
     "This node does not have that part of the chain",
-    "ask a node that has been in the network for longer, or keeps more",
+    "try a node that joined earlier or prunes less",
 );
 pub(crate) const INTERNAL: Kind = (
     "internal",
     StatusCode::INTERNAL_SERVER_ERROR,
-    "The node could not do it",
-    "look into its log; ask another node meanwhile",
+    "Internal error",
+    "see the node's log; try another node in the meantime",
 );
 const BROKEN: Kind = (
     "store",
     StatusCode::INTERNAL_SERVER_ERROR,
     "The node could not read its store",
-    "look into its log; ask another node meanwhile",
+    "see the node's log; try another node in the meantime",
 );
 
 impl Problem {
@@ -175,12 +178,12 @@ impl Problem {
         }
     }
 
-    /// The request has a mistake in it.
+    /// A 400 `invalid_request` problem.
     pub(super) fn invalid(detail: impl Into<String>) -> Self {
         Self::new(INVALID, detail)
     }
 
-    /// The caller should come again, not before so many ms.
+    /// Tells the client to retry after `ms` milliseconds.
     pub(super) fn again(mut self, ms: u64) -> Self {
         self.retry_after_ms = Some(ms);
         self
@@ -190,7 +193,7 @@ impl Problem {
         Self::new((code, status, title, hint), detail)
     }
 
-    /// As it is sent.
+    /// Serialises the problem as JSON.
     fn body(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()
     }
@@ -213,7 +216,7 @@ impl IntoResponse for Problem {
     }
 }
 
-/// When a caller should come again that found no leader, ms.
+/// The retry delay when the node is busy or temporarily unavailable, in milliseconds.
 const SOON: u64 = 1000;
 
 impl From<Unavailable> for Problem {
@@ -232,7 +235,7 @@ impl From<Unavailable> for Problem {
             Unavailable::Stopping => soon("stopping"),
             Unavailable::DiskFull { .. } => soon("disk_full"),
             Unavailable::NotAMember => soon("not_a_member"),
-            // Nothing that is asked here needs more than to be let in.
+            // No HTTP route needs the leader or special privileges, so these are not expected.
             Unavailable::NotLeader
             | Unavailable::NotAdministrator { .. }
             | Unavailable::NotAllowed

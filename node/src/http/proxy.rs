@@ -6,16 +6,16 @@ use axum::http::HeaderMap;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-/// Most entries in `trusted`.
+/// Maximum number of entries in `trusted`.
 const MAX_TRUSTED: usize = 256;
 
 /// Reverse proxies in front of the HTTP API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Proxy {
-    /// Addresses or CIDR ranges of the proxies whose `X-Forwarded-For` header is believed, such as
-    /// `["127.0.0.1", "10.0.0.0/8"]`. Quotas then apply to the client address in that header. For all other
-    /// connections, they apply to the peer address.
+    /// Addresses or CIDR ranges of the proxies whose `X-Forwarded-For` header is trusted, such as `["127.0.0.1",
+    /// "10.0.0.0/8"]`. Quotas then apply to the client address in that header. For all other connections, they apply to
+    /// the peer address.
     trusted: Vec<AddressRange>,
 }
 

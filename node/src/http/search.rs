@@ -1,4 +1,4 @@
-//! The route that finds transactions by the beginning of their id. It costs one seek in the store's index of ids.
+//! The route that finds transactions by id prefix. It costs one seek in the store's transaction index.
 
 use std::ops::RangeInclusive;
 use std::str::FromStr;
@@ -23,7 +23,7 @@ const PREFIX_DIGITS: RangeInclusive<usize> = 4..=64;
 /// The transactions whose ids begin with a prefix.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct IdPage {
-    /// In ascending order.
+    /// The matching ids, in ascending order.
     ids: Vec<Digest>,
     /// Whether more ids match than `limit` allows. A longer prefix finds them.
     more: bool,
@@ -48,7 +48,7 @@ impl FromStr for IdRange {
     }
 }
 
-/// Find transactions by the beginning of their id
+/// Find transactions by id prefix
 ///
 /// Searches the transactions that this node has executed or fetched, including failed ones.
 #[utoipa::path(
@@ -58,7 +58,7 @@ impl FromStr for IdRange {
     tag = "transactions",
     params(
         ("prefix" = String, Query, pattern = "^[0-9a-fA-F]{4,64}$", description = "The first hex digits of the id"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Most ids; 100 if not given"),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Maximum ids; default 100"),
     ),
     responses((status = 200, description = "The matching ids, which may be none", body = IdPage)),
 )]

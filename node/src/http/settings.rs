@@ -1,16 +1,16 @@
-//! Keeps the section `[http]` of a node's configuration: where the API and the explorer listen, and for whom.
+//! The `[http]` section of `node.toml`: where the API and the explorer listen, and who may use them.
 //!
-//! Invariant: what can be reached from another machine needs TLS and a token; without both the node does not start.
-//! A token stands here as its SHA-256 only: who reads the configuration cannot use it.
+//! A listener that other machines can reach needs both TLS and a token, or the node does not start. The configuration
+//! holds only the SHA-256 of a token, so reading the file does not give access.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Most names, origins or tokens.
+/// Maximum number of entries in each of `hosts`, `origins` and `tokens`.
 const MAX_LISTED: usize = 256;
-/// Most connections that may be asked for.
+/// Upper limit of `max_connections`.
 const MOST_CONNECTIONS: usize = 65_536;
 
 /// The HTTP API and the explorer. Both are disabled if this section is omitted.
@@ -32,10 +32,10 @@ pub struct Settings {
     /// Maximum requests per second from one client address, averaged over a few seconds; 0 disables the limit.
     #[serde(default = "default_requests_per_second")]
     pub requests_per_second: u32,
-    /// Certificate and key for TLS; none for plain HTTP, which only this machine can reach.
+    /// TLS certificate and key. If omitted, the API uses plain HTTP and must listen on a loopback address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
-    /// Who may use it; where there is none, everybody on this machine.
+    /// Access tokens. If there are none, every program on this machine may use the API.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tokens: Vec<Token>,
 }
@@ -70,7 +70,7 @@ const fn default_requests_per_second() -> u32 {
 }
 
 impl Settings {
-    /// For this machine alone, at a port.
+    /// Default settings that listen on 127.0.0.1 at `port`, without TLS or tokens.
     #[must_use]
     pub const fn local(port: u16) -> Self {
         Self {
@@ -84,17 +84,17 @@ impl Settings {
         }
     }
 
-    /// Its address as a browser takes it.
+    /// The base URL of the listen address, such as `http://127.0.0.1:7400`.
     #[must_use]
     pub fn url(&self) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         format!("{scheme}://{}", self.listen)
     }
 
-    /// What is wrong with it, where something is: the field, and what to give instead.
+    /// Validates the settings.
     ///
     /// # Errors
-    /// The first finding, in words.
+    /// A message that names the first invalid field and says how to correct it.
     pub fn check(&self) -> Result<(), String> {
         if !self.listen.ip().to_canonical().is_loopback() && (self.tls.is_none() || self.tokens.is_empty()) {
             return Err(format!(
@@ -104,7 +104,7 @@ impl Settings {
             ));
         }
         if !(1..=MOST_CONNECTIONS).contains(&self.max_connections) {
-            return Err(format!("http.max_connections: give 1 to {MOST_CONNECTIONS}"));
+            return Err(format!("http.max_connections: must be 1 to {MOST_CONNECTIONS}"));
         }
         for (field, count) in [
             ("hosts", self.hosts.len()),
@@ -112,18 +112,21 @@ impl Settings {
             ("tokens", self.tokens.len()),
         ] {
             if count > MAX_LISTED {
-                return Err(format!("http.{field}: {count} are listed, at most {MAX_LISTED} may be"));
+                return Err(format!(
+                    "http.{field}: {count} entries are listed, at most {MAX_LISTED} are allowed"
+                ));
             }
         }
         if let Some(host) = self.hosts.iter().find(|host| !is_name(host)) {
             return Err(format!(
-                "http.hosts: '{host}' is no name of a host; give it without scheme and port, like node1.example.org"
+                "http.hosts: '{host}' is not a valid host name; give it without scheme and port, like \
+                     node1.example.org"
             ));
         }
         if let Some(origin) = self.origins.iter().find(|origin| !is_origin(origin)) {
             return Err(format!(
-                "http.origins: '{origin}' is no origin; give scheme, name and port as browsers do, like \
-                 https://app.example.org"
+                "http.origins: '{origin}' is not a valid origin; give scheme, host and port as browsers do, \
+                     like https://app.example.org"
             ));
         }
         Ok(())

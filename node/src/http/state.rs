@@ -1,6 +1,6 @@
 //! The routes that read the world state: one key, a range of keys, and the proof of a key.
 //!
-//! Invariant: a read sees every write that was acknowledged before it, unless the caller is content with `local`.
+//! Reads are linearizable unless the request has `consistency=local`.
 
 use axum::extract::State;
 use axum::response::Response;
@@ -20,60 +20,60 @@ use super::visitors::Room;
 use super::{Api, freshness};
 use crate::client_protocol::{Answer, Call, Consistency, Entry, ExtendedCall};
 
-/// A value of the world state.
+/// A key of the world state with its value.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct EntryView {
     namespace: String,
     key: Text,
     value: Text,
-    /// The transaction that wrote it.
+    /// The position of the transaction that wrote the value.
     version: Place,
 }
 
-/// A value, and the state that it was read from.
+/// A value, and the height at which it was read.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct ValueView {
     #[serde(flatten)]
     entry: EntryView,
-    /// The block after which it was so.
+    /// The state was read as it was after this block.
     height: Number,
 }
 
 /// A page of the world state.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct EntryPage {
-    /// In ascending order of their keys, or descending with `reverse`.
+    /// The entries in ascending key order, or descending with `reverse`.
     entries: Vec<EntryView>,
-    /// What to give as `after` for the next page; null at the end.
+    /// Pass this as `after` to get the next page; null on the last page.
     next: Option<String>,
-    /// The block after which it was so.
+    /// The state was read as it was after this block.
     height: Number,
     /// Whether the namespace is in the current membership. A removed namespace can still have entries.
     namespace_exists: bool,
 }
 
-/// The keys of a namespace
+/// List the keys and values of a namespace
 #[utoipa::path(
     get,
     path = "/v1/state/{namespace}",
     operation_id = "list_state",
     tag = "state",
     params(
-        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "Where"),
-        ("prefix" = Option<String>, Query, description = "What the keys begin with; percent-encoded, any byte"),
+        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "The namespace"),
+        ("prefix" = Option<String>, Query, description = "The key prefix, as percent-encoded bytes"),
         ("end" = Option<String>, Query,
-            description = "Only keys that sort before this one, in either direction; percent-encoded, any byte"),
-        ("reverse" = Option<bool>, Query, description = "Lists the keys in descending order; false if not given"),
+            description = "Only keys that sort before this one, in either direction; percent-encoded bytes"),
+        ("reverse" = Option<bool>, Query, description = "Lists the keys in descending order; default false"),
         ("after" = Option<String>, Query, pattern = "^([0-9a-f]{2})*(-[0-9]+)?$",
             description = "The `next` of the previous page; the read continues at the height of that page"),
-        ("at" = Option<Number>, Query, description = "As they were after this block; now if not given"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "At most so many; 100 if not given"),
+        ("at" = Option<Number>, Query, description = "Reads the state after this block; default: latest"),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
         ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`: what this node has"),
+            description = "`linearizable` (default), or `local`, which may be stale"),
     ),
     responses(
-        (status = 200, description = "Keys in order; a page may be short or empty and have a `next`", body = EntryPage),
-        (status = 404, description = "This node does not have blocks so old"),
+        (status = 200, description = "The entries; a short or empty page may still have a `next`", body = EntryPage),
+        (status = 404, description = "This node has pruned the required blocks or has not fetched them yet"),
     ),
 )]
 pub(super) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
@@ -108,25 +108,25 @@ pub(super) async fn list(State(api): State<Api>, room: Room, mut asked: Asked) -
     })
 }
 
-/// The value of a key
+/// Get the value of a key
 #[utoipa::path(
     get,
     path = "/v1/state/{namespace}/{key}",
     operation_id = "get_state",
     tag = "state",
     params(
-        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "Where"),
-        ("key" = String, Path, description = "Percent-encoded, any byte; a slash as %2F"),
-        ("at" = Option<Number>, Query, description = "As it was after this block; now if not given"),
+        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "The namespace"),
+        ("key" = String, Path, description = "The key as percent-encoded bytes; write a slash as %2F"),
+        ("at" = Option<Number>, Query, description = "Reads the state after this block; default: latest"),
         ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`: what this node has"),
+            description = "`linearizable` (default), or `local`, which may be stale"),
     ),
     responses(
-        (status = 200, description = "The value; as bytes, with the headers Quipu-Height and Quipu-Version", content(
+        (status = 200, description = "The value; raw bytes come with Quipu-Height and Quipu-Version headers", content(
             (ValueView = "application/json"),
             (Vec<u8> = "application/octet-stream"),
         )),
-        (status = 404, description = "The key holds nothing"),
+        (status = 404, description = "The key has no value, or this node does not have the required blocks"),
     ),
 )]
 pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
@@ -143,7 +143,7 @@ pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
         return Err(unexpected());
     };
     let Some(entry) = entry else {
-        let mut detail = format!("the key holds nothing after block {height}");
+        let mut detail = format!("the key has no value after block {height}");
         if !namespace_exists(&api, &namespace) {
             detail = format!("there is no namespace '{namespace}' in this network, and {detail}");
         }
@@ -162,9 +162,9 @@ pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
     })
 }
 
-/// The proof of what a key holds
+/// Get a proof of a key's value
 ///
-/// It proves offline, to whoever has the genesis file, what the key held, or that it held nothing:
+/// The proof shows the key's value, or that the key had none. Anyone with the genesis file can verify it offline with
 /// `quipu proof verify`.
 #[utoipa::path(
     get,
@@ -172,16 +172,16 @@ pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
     operation_id = "get_proof",
     tag = "state",
     params(
-        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "Where"),
-        ("key" = String, Path, description = "Percent-encoded, any byte; a slash as %2F"),
-        ("at" = Option<Number>, Query, description = "As it was after this block; now if not given"),
+        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "The namespace"),
+        ("key" = String, Path, description = "The key as percent-encoded bytes; write a slash as %2F"),
+        ("at" = Option<Number>, Query, description = "Proves the state after this block; default: latest"),
         ("max_age" = Option<u32>, Query, minimum = 0, maximum = 31_536_000,
             description = "Maximum age of the certified block in seconds; a quiet network adds a block. Not with `at`"),
     ),
     responses(
         (status = 200, description = "The proof", body = Vec<u8>, content_type = "application/octet-stream"),
-        (status = 404, description = "This node does not have blocks so old"),
-        (status = 409, description = "No majority has signed it yet"),
+        (status = 404, description = "This node has pruned the required blocks or has not fetched them yet"),
+        (status = 409, description = "The state is not certified yet; retry"),
     ),
 )]
 pub(super) async fn proof(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
@@ -229,10 +229,12 @@ impl EntryView {
 }
 
 pub(super) fn not_executed(last: Height) -> Problem {
-    Problem::invalid(format!("'at': the last block that is executed here is {last}"))
+    Problem::invalid(format!(
+        "'at' is above the last block that this node has executed, which is {last}"
+    ))
 }
 
-/// The service answers each call with its own kind of answer.
+/// The problem for a response of the wrong type, which would be a bug in the client service.
 pub(super) fn unexpected() -> Problem {
-    Problem::new(INTERNAL, "the answer does not fit the question")
+    Problem::new(INTERNAL, "the client service returned an unexpected response")
 }

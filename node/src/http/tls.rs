@@ -1,4 +1,4 @@
-//! Loads a listener's TLS certificate chain and private key.
+//! Loading of a listener's TLS certificate chain and private key.
 
 use std::fs::{self, File};
 use std::io::Read as _;

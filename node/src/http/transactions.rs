@@ -1,7 +1,8 @@
-//! Keeps the routes of transactions: submit one, see what became of it, get its receipt.
+//! Transaction routes: submit a transaction, look it up, and get its receipt.
 //!
-//! Invariants: a transaction travels as the bytes that were signed, never as JSON that is written anew; sent again, it
-//! is executed once all the same; one whose fate is not known in time is *pending*, not lost.
+//! A transaction is submitted as the exact bytes that were signed, and is never re-encoded from JSON. Submission is
+//! idempotent. If the outcome is not known in time, the response is *pending*, and the transaction may still be
+//! executed.
 
 use std::time::Duration;
 
@@ -29,18 +30,18 @@ use crate::admit;
 use crate::client_protocol::{Answer, Call, Receipt, Rejection};
 use crate::reply::Reply;
 
-/// Longest that a caller can wait.
+/// The largest and the default value of the `timeout` parameter.
 const MAX_WAIT: Duration = Duration::from_secs(30);
-/// How long a node may take to refuse a transaction whose sender waits for nothing.
+/// How long a submission with `wait=none` waits for a possible rejection.
 const AT_ONCE: Duration = Duration::from_millis(100);
-/// When a transaction that is not there yet is looked for again; each time it takes twice as long, at most
-/// [`LOOK_SELDOM`].
+/// The initial interval between lookups of a transaction that is not executed yet. It doubles up to
+/// [`MAX_POLL_INTERVAL`].
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 const LOOK_SELDOM: Duration = Duration::from_millis(500);
-/// Longest body: a transaction in base64, and what stands around it.
+/// Maximum body size in bytes: the largest transaction in base64, plus the surrounding JSON.
 const MAX_BODY: usize = MAX_TRANSACTION_BYTES / 3 * 4 + 1024;
 
-/// What a caller waits for.
+/// The value of the `wait` parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {
     Nothing,
@@ -63,7 +64,7 @@ pub(super) struct Submission {
     transaction: String,
 }
 
-/// A transaction whose fate is not known yet.
+/// A transaction whose outcome is not known yet.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct Pending {
     id: Digest,
@@ -78,7 +79,8 @@ enum PendingStatus {
 
 /// Submit a signed transaction
 ///
-/// Answers once it is executed. However often it is sent, it is executed at most once.
+/// By default, the node responds once it has executed the transaction. Submitting is idempotent: a transaction is
+/// executed at most once, however often it is sent.
 #[utoipa::path(
     post,
     path = "/v1/transactions",
@@ -88,7 +90,7 @@ enum PendingStatus {
         ("wait" = Option<String>, Query, pattern = "^(committed|certified|none)$",
             description = "What to wait for: `committed` (default), `certified` or `none`"),
         ("timeout" = Option<u32>, Query, minimum = 0, maximum = 30,
-            description = "Longest wait in seconds; 30 if not given"),
+            description = "Maximum wait in seconds; default 30"),
     ),
     request_body(content(
         (Vec<u8> = "application/octet-stream"),
@@ -96,9 +98,9 @@ enum PendingStatus {
     )),
     responses(
         (status = 200,
-            description = "It is executed; what came of it stands in the chain for good", body = TransactionResult),
-        (status = 202, description = "Its fate is not known yet: ask for it, or send the same again", body = Pending),
-        (status = 422, description = "It was refused, and is in no block"),
+            description = "Executed and final; check `status`, which may be `failed`", body = TransactionResult),
+        (status = 202, description = "Outcome not known yet; look it up, or submit it again", body = Pending),
+        (status = 422, description = "The transaction was rejected"),
     ),
 )]
 pub(super) async fn submit(
@@ -131,7 +133,7 @@ pub(super) async fn submit(
     let (answer, answered) = oneshot::channel();
     let reply = Reply::new(|with| drop(answer.send(with)));
     api.service.submit_from(visitor.address(), transaction, reply);
-    // Who waits for nothing still hears why it is refused: that is known at once.
+    // Even with `wait=none`, wait briefly: a rejection is known almost at once, and the client should get it.
     let until = if wait == Wait::Nothing {
         soon(AT_ONCE)
     } else {
@@ -155,25 +157,25 @@ pub(super) async fn submit(
     }
 }
 
-/// What became of a transaction, and what it was
+/// Get a transaction and its outcome
 #[utoipa::path(
     get,
     path = "/v1/transactions/{id}",
     operation_id = "get_transaction",
     tag = "transactions",
     params(
-        ("id" = Digest, Path, description = "Its id"),
+        ("id" = Digest, Path, description = "The transaction's id"),
         ("wait" = Option<String>, Query, pattern = "^(committed|certified|none)$",
-            description = "Wait until it is `committed` or `certified`; `none` if not given"),
+            description = "What to wait for: `committed`, `certified` or `none` (default)"),
         ("timeout" = Option<u32>, Query, minimum = 0, maximum = 30,
-            description = "Longest wait in seconds; 30 if not given"),
+            description = "Maximum wait in seconds; default 30"),
     ),
     responses(
-        (status = 200, description = "It is executed", content(
+        (status = 200, description = "The executed transaction", content(
             (Transaction = "application/json"),
             (Vec<u8> = "application/octet-stream"),
         )),
-        (status = 404, description = "It is in no block that this node has executed"),
+        (status = 404, description = "The transaction is not in any block that this node has executed"),
     ),
 )]
 pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
@@ -198,10 +200,10 @@ pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
     room.json(&transaction.ok_or_else(|| not_found(id))?)
 }
 
-/// The receipt of a transaction
+/// Get the receipt of a transaction
 ///
-/// It proves offline, to whoever has the genesis file, that the transaction is in the chain and what came of it:
-/// `quipu receipt verify`.
+/// The receipt proves that the transaction is in the chain, and what its outcome was. Anyone with the genesis file can
+/// verify it offline with `quipu receipt verify`.
 #[utoipa::path(
     get,
     path = "/v1/transactions/{id}/receipt",
@@ -209,15 +211,15 @@ pub(super) async fn get(State(api): State<Api>, room: Room, mut asked: Asked) ->
     tag = "transactions",
     params(
         ("id" = Digest, Path, description = "The transaction's id"),
-        ("newest" = Option<bool>, Query, description = "Under the newest certificate, not the first that can prove it"),
+        ("newest" = Option<bool>, Query, description = "Uses the newest certificate instead of the first"),
         ("max_age" = Option<u32>, Query, minimum = 0, maximum = 31_536_000,
             description = "Maximum age of the certified block in seconds, which implies `newest`; a quiet network adds \
                            a block"),
     ),
     responses(
         (status = 200, description = "The receipt", body = Vec<u8>, content_type = "application/octet-stream"),
-        (status = 404, description = "It is in no executed block"),
-        (status = 409, description = "No majority has signed it yet"),
+        (status = 404, description = "The transaction is not in any executed block"),
+        (status = 409, description = "The outcome is not certified yet; retry"),
     ),
 )]
 pub(super) async fn receipt(State(api): State<Api>, room: Room, mut asked: Asked) -> Result<Response, Problem> {
@@ -238,18 +240,22 @@ pub(super) async fn receipt(State(api): State<Api>, room: Room, mut asked: Asked
         .await?
     {
         Answer::Proof { receipt } => room.raw(receipt.into_vec(), []),
-        Answer::NotCertified => Err(Problem::new(NOT_CERTIFIED, format!("transaction {id} is executed")).again(100)),
+        Answer::NotCertified => Err(Problem::new(
+            NOT_CERTIFIED,
+            format!("transaction {id} is executed, but not certified yet"),
+        )
+        .again(100)),
         _ => Err(not_found(id)),
     }
 }
 
-/// Takes how long the caller waits at most.
+/// Removes the `timeout` parameter and converts it to a deadline.
 fn patience(asked: &mut Asked) -> Result<Instant, Problem> {
     let seconds: Option<u32> = asked.parameter("timeout")?;
     let wait = seconds.map_or(MAX_WAIT, |seconds| Duration::from_secs(seconds.into()));
     if wait > MAX_WAIT {
         return Err(Problem::invalid(format!(
-            "'timeout' is 0 to {} seconds",
+            "'timeout' must be 0 to {} seconds",
             MAX_WAIT.as_secs()
         )));
     }
@@ -269,7 +275,7 @@ fn not_found(id: TransactionId) -> Problem {
 }
 
 impl Api {
-    /// Looks a transaction up, and waits for it so long.
+    /// Looks up a transaction. If `until` is given, waits until then for it to be executed.
     async fn find(&self, id: TransactionId, until: Option<Instant>) -> Result<Receipt, Problem> {
         let (mut executed, mut pause) = (self.service.status.watch_executed(), LOOK_AGAIN);
         while let Some(until) = until {
@@ -286,7 +292,7 @@ impl Api {
             }
             pause = pause.saturating_mul(2).min(LOOK_SELDOM);
         }
-        // That it is not there is said only of a state that is as new as the question: the leader is asked for that.
+        // Report "not found" only after a linearizable lookup, because this node may lag.
         match self.call(Call::Lookup { id, expires_at: None }).await? {
             Answer::Executed(receipt) => Ok(receipt),
             _ => Err(not_found(id)),

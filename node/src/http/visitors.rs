@@ -1,10 +1,11 @@
-//! Keeps how much each caller may take, by its address: connections, memory for what it sends and is answered, requests
-//! a second.
+//! Limits for each client address: connections, memory for request and response bodies, and request rate.
 //!
-//! Invariants: whoever floods leaves room for whoever comes new (see `fair`); what an answer takes is held until its
-//! last byte has been written, so a caller who does not read holds its own share and nobody else's. What is small takes
-//! none of that: connections bound it already, and so whoever shares an address with somebody who does not read still
-//! submits and reads.
+//! Invariants:
+//! - A client that floods the node always leaves capacity for a new client.
+//! - A response counts against its client's memory quota until its last byte has been written, so a client that does
+//!   not read uses up only its own quota.
+//! - Small bodies are not counted, because the connection limit already bounds them. A client that shares its address
+//!   with one that does not read can therefore still submit and read.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -23,19 +24,19 @@ use super::problem::{self, Problem};
 use crate::client_protocol::Unavailable;
 use crate::fair::{Room as Limit, Shares};
 
-/// What all requests and answers together may take that are not small.
+/// The memory limit for all bodies larger than [`SMALL_BODY_BYTES`] together.
 const MEMORY: Limit = Limit {
     items: 65_536,
     bytes: 128 * 1024 * 1024,
 };
-/// What is up to so many bytes long is small.
+/// Bodies up to this many bytes do not count against the memory quota.
 pub(super) const SMALL: usize = 16 * 1024;
-/// A caller that was quiet may send so much more at once, in seconds of its pace.
+/// The burst allowance: an idle client may send this much time's worth of requests at once.
 const BURST: Duration = Duration::from_secs(2);
-/// Callers whose pace is remembered before those that were quiet are forgotten.
+/// When the rate limiter tracks this many clients, it evicts the idle ones.
 const REMEMBERED: usize = 1024;
 
-/// One caller, as far as its address tells: a network of IPv6 is given to one customer as a whole.
+/// The address that quotas apply to: an IPv4 address, or an IPv6 /64, which is usually assigned to one customer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Visitor(IpAddr);
 
@@ -57,35 +58,36 @@ impl Visitor {
     }
 }
 
-/// See the module.
+/// The connection, memory and rate limits of one listener.
 pub(crate) struct Visitors {
     connections: Mutex<Shares<Visitor>>,
     memory: Mutex<Shares<Visitor>>,
     pace: Mutex<Pace>,
 }
 
-/// Who comes how fast: for each caller, the time at which it will have used up what it was given.
+/// A rate limiter (GCRA). For each client, it stores the time at which the client's past requests are paid off.
 struct Pace {
-    /// What a request costs; none where there is no limit.
+    /// The time that one request costs, or `None` if there is no limit.
     cost: Option<Duration>,
     until: HashMap<Visitor, Instant>,
 }
 
-/// A place among the connections; given back when dropped.
+/// One connection, counted against a client's quota until it is dropped.
 pub(super) struct Seat {
     visitors: Arc<Visitors>,
     visitor: Visitor,
 }
 
-/// Memory for a request and its answer; given back when dropped. The only way to answer with more than a few words.
+/// Memory for a request and its response, reserved from a client's quota until it is dropped. Routes build every
+/// response that can be large through this type.
 pub(super) struct Room {
     visitors: Arc<Visitors>,
     visitor: Visitor,
-    /// None while it is small.
+    /// The reserved bytes; 0 while the body is small.
     bytes: usize,
 }
 
-/// An answer on its way, with the room that it takes.
+/// A response body that holds its memory reservation until it has been sent.
 struct Sent {
     bytes: Vec<u8>,
     _room: Room,
@@ -113,7 +115,7 @@ impl Visitors {
         }
     }
 
-    /// A place for one more connection, or none.
+    /// Counts a new connection, or returns `None` if the client's quota is exhausted.
     pub(super) fn connect(self: &Arc<Self>, visitor: Visitor) -> Option<Seat> {
         let mut shares = lock(&self.connections);
         shares.has_room(&visitor, 0).then(|| {
@@ -125,7 +127,7 @@ impl Visitors {
         })
     }
 
-    /// Counts a request.
+    /// Counts a request, and fails with 429 if the client exceeds its rate limit.
     pub(crate) fn count(&self, visitor: Visitor) -> Result<(), Problem> {
         let wait = lock(&self.pace).count(visitor, Instant::now());
         let ms = |wait: Duration| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
@@ -138,7 +140,7 @@ impl Visitors {
         }
     }
 
-    /// A part of an answer that is made piece by piece; none where there is no room for it.
+    /// Reserves memory for one chunk of a streamed response, or returns `None` if the client's quota is exhausted.
     pub(super) fn part(self: &Arc<Self>, visitor: Visitor, bytes: Vec<u8>) -> Option<Bytes> {
         let mut room = self.room(visitor);
         room.hold(bytes.len()).ok()?;
@@ -155,7 +157,7 @@ impl Visitors {
 }
 
 impl Pace {
-    /// How long the caller has to wait, where it was too fast.
+    /// Counts a request. If the client is over its limit, returns how long it must wait instead.
     fn count(&mut self, visitor: Visitor, now: Instant) -> Option<Duration> {
         let cost = self.cost?;
         if self.until.len() >= REMEMBERED {
@@ -221,7 +223,7 @@ impl<S: Sync> FromRequestParts<S> for Visitor {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        // Whoever serves a connection names its caller; without one nobody gets more than a stranger's share.
+        // The listener always sets this extension. Requests without it would share the quota of one address.
         Ok(parts
             .extensions
             .get()
@@ -231,14 +233,14 @@ impl<S: Sync> FromRequestParts<S> for Visitor {
 }
 
 impl Room {
-    /// Holds so many bytes from now on, or as many as before where there is no room for more.
+    /// Resizes the reservation to `bytes`. If the quota does not allow that, it fails and keeps the old size.
     pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Problem> {
         let bytes = if bytes > SMALL { bytes } else { 0 };
         let mut shares = lock(&self.visitors.memory);
         if bytes > self.bytes && !shares.has_room(&self.visitor, bytes.saturating_sub(self.bytes)) {
             return Err(Unavailable::Busy.into());
         }
-        // Taken first: who holds nothing is forgotten.
+        // Take before giving back, because the entry of a client that holds nothing is removed.
         if bytes > 0 {
             shares.take(self.visitor, bytes);
         }
@@ -249,13 +251,13 @@ impl Room {
         Ok(())
     }
 
-    /// Answers with JSON.
+    /// Builds a JSON response.
     pub(super) fn json(self, value: &impl Serialize) -> Result<Response, Problem> {
         let bytes = serde_json::to_vec(value).map_err(|error| Problem::new(problem::INTERNAL, error.to_string()))?;
         self.answer(bytes, "application/json")
     }
 
-    /// Answers with bytes as they are, and what there is to say about them.
+    /// Builds an `application/octet-stream` response with the additional headers `notes`.
     pub(super) fn raw<const N: usize>(
         self,
         bytes: Vec<u8>,
@@ -277,7 +279,7 @@ impl Room {
     }
 }
 
-/// Nothing panics while one is held but shares that are broken.
+/// Locks a mutex and ignores poisoning. Only inconsistent quota accounting can panic while one is held.
 fn lock<T>(shares: &Mutex<T>) -> MutexGuard<'_, T> {
     shares.lock().unwrap_or_else(PoisonError::into_inner)
 }
