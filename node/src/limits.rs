@@ -159,5 +159,5 @@ const fn is_shared(room: Room) -> bool {
     room.bytes >= 64 * MAX_TRANSACTION_BYTES && room.items >= 1024
 }
 
-/// Longest that a call which [waits](Call::waits) does so.
+/// Maximum duration of a [long poll](RequestBody::waits).
 pub(crate) const AWAIT_WAIT: Duration = Duration::from_secs(5);
