@@ -1,6 +1,6 @@
-//! Keeps `backup`: a copy of a running node, its verification, and a new node made from it.
+//! The `backup` subcommands: back up a running node, verify a backup, and restore one as a new node.
 //!
-//! Invariant: what is wrong with a backup is told with exit code 3, as with any other copy.
+//! An invalid backup is reported with exit code 3, like any other failed verification.
 
 mod create;
 mod restore;
@@ -18,11 +18,21 @@ use crate::verify::Check;
 /// Back up running nodes, verify backups, and restore them as new nodes.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Backup {
-    /// Request a backup from a running node. The node's configuration determines where it is written.
+    /// Back up a running node.
+    ///
+    /// The node writes the backup on its own machine, in the directory set in its configuration. Needs the
+    /// administrator key of the organisation that runs the node. Waits until the backup is complete, then prints its
+    /// path, last block and size.
     Create(create::Create),
-    /// Check a backup: its files against its manifest, then the whole chain and state.
+    /// Verify a backup offline.
+    ///
+    /// Checks the files against the backup's manifest, then verifies the chain and the state as `quipu verify` does.
+    /// Exits with code 3 if the backup is invalid.
     Verify(Verify),
     /// Create a new node directory from a backup.
+    ///
+    /// The restored node has a new key. The other nodes reject it until the administrators admit it with `quipu node
+    /// replace`. Prints the new key and the path of the public file that they need.
     Restore(restore::Restore),
 }
 

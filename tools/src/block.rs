@@ -1,4 +1,4 @@
-//! Keeps `block show`: one block of the chain, and how blocks look in output.
+//! `block show`, and the text and JSON forms of a block.
 
 mod fetch;
 mod origin;
@@ -24,7 +24,10 @@ use crate::value::{time_text, with};
 /// Inspect blocks.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Block {
-    /// Show an executed block.
+    /// Show a block and its transactions.
+    ///
+    /// Prints the header, then one line per transaction with its position, id, outcome, sender and operations. Exits
+    /// with code 4 if the block has not been executed yet.
     Show(Show),
 }
 
@@ -59,7 +62,7 @@ impl Show {
             let (executed, last) = read(session.call(call, wait).await?)?;
             let Some(executed) = executed else {
                 let height = self.height.unwrap_or(last);
-                let text = format!("block {height} is not executed yet; the last executed one is {last}");
+                let text = format!("block {height} is not executed yet; the last executed block is {last}");
                 return Err(Failure::new(Exit::NotFound, "not_found", text).hint("`quipu watch` waits for new blocks"));
             };
             let origins = Origins::new(&session, wait).of_block(&executed).await?;
@@ -74,7 +77,7 @@ impl Show {
     }
 }
 
-/// The block in an answer, and the last executed height.
+/// Decodes a block response into the block, if the node has executed it, and the node's last executed height.
 pub(crate) fn read(answer: Answer) -> Result<(Option<Executed>, Height), Failure> {
     let Answer::Block {
         block,
@@ -85,13 +88,17 @@ pub(crate) fn read(answer: Answer) -> Result<(Option<Executed>, Height), Failure
         return Err(unexpected(&answer));
     };
     let Some(bytes) = block else { return Ok((None, height)) };
-    let block = block::Block::decode(&bytes)
-        .map_err(|error| Failure::general("protocol", format!("the node sent something that is no block: {error}")))?;
+    let block = block::Block::decode(&bytes).map_err(|error| {
+        Failure::general(
+            "protocol",
+            format!("the node sent a block that cannot be decoded: {error}"),
+        )
+    })?;
     Ok((Some(Executed { block, outcomes }), height))
 }
 
 impl Executed {
-    /// As `block show` and `watch` write it. `origins` are those of its transactions.
+    /// The JSON form used by `block show` and `watch`. `origins` has one entry per transaction, in order.
     pub(crate) fn detailed_json(&self, origins: &[Origin]) -> Value {
         let details = self.receipts(origins);
         let details = details.map(|(receipt, origin)| Origin::transaction_json(Some(origin), &receipt));
@@ -193,7 +200,7 @@ impl Executed {
     }
 }
 
-/// The stable word for a kind of block.
+/// The name of a block kind in output. Scripts depend on these names.
 pub(crate) const fn kind_text(kind: Kind) -> &'static str {
     match kind {
         Kind::Opening => "opening",
@@ -202,7 +209,7 @@ pub(crate) const fn kind_text(kind: Kind) -> &'static str {
     }
 }
 
-/// The stable word for what came of a transaction: `applied`, or the code of the reason.
+/// The name of a transaction outcome in output: `applied`, or the failure code. Scripts depend on these names.
 pub(crate) const fn outcome_text(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::Applied => "applied",

@@ -1,5 +1,5 @@
-//! Keeps what everything has in common that a majority of the voters has signed: how a node is asked for it, what a
-//! reader may demand of it, how it is shown, and why it is not taken.
+//! Code shared by receipts and state proofs, which both rest on a block certified by a quorum: requesting them, the
+//! verification options, output and errors.
 
 use std::time::{Duration, Instant};
 
@@ -18,20 +18,20 @@ use crate::session::Session;
 use crate::value::{read_block_name, read_duration, time_text, with};
 use crate::{block, scar};
 
-/// Pause before the nodes are asked again whether a certificate has come.
+/// Delay between polls for a certificate.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The longest wait for the answer to a request for a fresh block.
+/// Timeout of a request for a fresh block.
 const REFRESH_WAIT: Duration = Duration::from_secs(1);
 
 /// Requirements that a proof file must meet.
 #[derive(Args, Debug)]
 pub(crate) struct Demanded {
-    /// A block that you know to be in the chain. Nodes that left the network before this block then cannot forge a
-    /// proof.
+    /// A block that you know from a trusted source to be in the chain (default: trust only the genesis). Nodes that
+    /// left the network before this block then cannot forge a proof.
     #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name)]
     trust: Option<(Height, Hash)>,
-    /// Reject a proof whose certified block is older than this, by this machine's clock.
+    /// Reject the proof if its certified block is older than this, by this machine's clock (default: no limit).
     #[arg(long, value_name = "TIME", value_parser = read_duration)]
     max_age: Option<Duration>,
 }
@@ -42,7 +42,7 @@ impl Demanded {
     }
 }
 
-/// The demands of who knows a block, or takes nothing older, or neither.
+/// Builds the verification policy from the values of `--trust` and `--max-age`.
 pub(crate) fn demands(trust: Option<(Height, Hash)>, max_age: Option<Duration>) -> Demands {
     Demands {
         trust,
@@ -50,13 +50,14 @@ pub(crate) fn demands(trust: Option<(Height, Hash)>, max_age: Option<Duration>) 
     }
 }
 
-/// The time that was so long ago.
+/// The wall-clock time `age` ago.
 fn ago(age: Duration) -> TimeMs {
     let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
     TimeMs(clock::wall().get().saturating_sub(age))
 }
 
-/// Asks until a majority has signed what it takes to prove `what`.
+/// Repeats `call` until a quorum has certified the block that the proof needs, or `wait` elapses. `what` names the
+/// subject in the error message.
 pub(crate) async fn ask(session: &Session, call: Call, wait: Duration, what: &str) -> Result<Answer, Failure> {
     let begun = Instant::now();
     let mut is_first_attempt = true;
@@ -70,10 +71,10 @@ pub(crate) async fn ask(session: &Session, call: Call, wait: Duration, what: &st
                 tokio::time::sleep(PAUSE).await;
             }
             Answer::NotCertified => {
-                let text = format!("{what} is committed, but no majority has signed what came of it yet");
+                let text = format!("{what} is committed, but a quorum has not certified its result yet");
                 return Err(Failure::new(Exit::Unavailable, "not_certified", text).hint(
-                    "try again, or give it longer with --timeout; `quipu network status` shows up to where each node \
-                     has a certificate",
+                    "try again, or increase --timeout; `quipu network status` shows each node's certified \
+                         height",
                 ));
             }
             answer => return Ok(answer),
@@ -81,8 +82,8 @@ pub(crate) async fn ask(session: &Session, call: Call, wait: Duration, what: &st
     }
 }
 
-/// Asks for an empty block if no header commits to a state after the genesis yet. That is so on a new network without
-/// transactions, which would otherwise never get the block that a state proof needs.
+/// Requests an empty block if no header commits to a state after the genesis yet. A new network without transactions
+/// would otherwise never produce the block that a state proof needs.
 async fn extend_new_chain(session: &Session, wait: Duration) {
     let newest = session.call(Call::Block { height: None }, wait).await;
     if let Ok((Some(newest), _)) = newest.and_then(block::read)
@@ -94,7 +95,8 @@ async fn extend_new_chain(session: &Session, wait: Duration) {
 
 /// Asks the leader for a block dated `time` or later. The caller's next request shows whether there is one.
 async fn ask_for_block(session: &Session, time: TimeMs, wait: Duration) {
-    // The leader adds a block to settle whether a transaction that expires at this time can still arrive.
+    // The lookup makes the leader add a block, to decide whether a transaction that expires at `time` can still be
+    // executed.
     let lookup = Call::Lookup {
         id: TransactionId(Hash::ZERO),
         expires_at: Some(time),
@@ -106,7 +108,7 @@ async fn ask_for_block(session: &Session, time: TimeMs, wait: Duration) {
 pub(crate) type Verdict<T> = Result<T, ProofFault>;
 
 /// Calls `fetch` with the remaining time until its result meets `max_age`. Each time the result is too old, this asks
-/// the network for a fresh block. Returns the last verdict if no fresh one arrives within `wait`.
+/// the network for a fresh block. Returns the last result if no fresh block arrives within `wait`.
 pub(crate) async fn fetch_fresh<T>(
     session: &Session,
     max_age: Option<Duration>,
@@ -117,7 +119,7 @@ pub(crate) async fn fetch_fresh<T>(
     let left = || wait.saturating_sub(begun.elapsed());
     // No block can be zero seconds old by the time it is verified.
     let can_refresh = max_age.is_some_and(|age| !age.is_zero());
-    // A sole voter dates the block by the time that is asked for, so ask for a recent one.
+    // A sole voter timestamps the block with the requested time, so request a recent one.
     let recently = ago(Duration::from_millis(MAX_TIME_AHEAD_MS));
     let mut verdict = fetch(wait).await?;
     while let Err(ProofFault::Certification(ReceiptFault::TooOld { not_before, .. })) = verdict
@@ -134,38 +136,41 @@ pub(crate) async fn fetch_fresh<T>(
     Ok(verdict)
 }
 
-/// Why a `receipt` or a `proof` is not taken. `from` says where it came from.
+/// The error for a failed verification. `what` is `receipt` or `proof`, and `from` names the file or node it came from.
 pub(crate) fn refused(from: &str, what: &str, fault: &ProofFault) -> Failure {
     let (code, message) = if fault.is_lie() {
-        (format!("false_{what}"), format!("{from}: the {what} is false: {fault}"))
+        (
+            format!("false_{what}"),
+            format!("{from}: the {what} is invalid: {fault}"),
+        )
     } else {
-        let message = format!("{from}: the {what} is not enough: {}", said(fault));
+        let message = format!("{from}: the {what} is insufficient: {}", said(fault));
         ("not_proven".to_owned(), message)
     };
     let hint = match fault {
         ProofFault::Certification(ReceiptFault::NotShown { certified, .. }) => format!(
-            "get it again with the same --trust; or compare its block {certified} with `quipu block show {certified}` \
-             of a node that you trust"
+            "get it again with the same --trust, or compare its block {certified} with `quipu block show \
+                 {certified}` on a node that you trust"
         ),
         ProofFault::Certification(ReceiptFault::TooOld { .. }) => format!(
-            "get the {what} with --max-age, which asks a quiet network for a fresh block; if that fails, allow a \
-             greater age, and check this machine's clock and `quipu network status`"
+            "get the {what} with --max-age, which asks an idle network for a fresh block; if that fails, \
+                 allow a greater age, and check this machine's clock and `quipu network status`"
         ),
         ProofFault::Past(_) => "get it again without --at, or verify it without --max-age".to_owned(),
         ProofFault::Certification(ReceiptFault::NeedsTrust(_)) => format!(
-            "if you know that block from a source that you trust, name it with --trust; or get the {what} again \
-             without --trust"
+            "if you know that block from a trusted source, pass it with --trust; otherwise get the {what} \
+                 again without --trust"
         ),
         _ => "do not rely on it; ask the nodes of another organisation".to_owned(),
     };
     Failure::new(Exit::Verification, code, message).hint(hint)
 }
 
-/// The fault for people: times as dates.
+/// Formats the error, with timestamps as dates.
 fn said(fault: &ProofFault) -> String {
     match fault {
         ProofFault::Certification(ReceiptFault::TooOld { time, not_before }) => format!(
-            "its certified block is of {}, which is before {}",
+            "its certified block is dated {}, which is before {}",
             time_text(*time),
             time_text(*not_before)
         ),
@@ -173,7 +178,7 @@ fn said(fault: &ProofFault) -> String {
     }
 }
 
-/// As fields of what was proven.
+/// The certification fields in the JSON output of a verified receipt or proof.
 pub(crate) fn fields(certified: &Certified) -> [(&'static str, Value); 5] {
     let signer = |signer: &Signer| json!({"node": signer.node, "organisation": signer.organisation});
     let block = with(
@@ -193,7 +198,7 @@ fn block_json(block: BlockId) -> Value {
     json!({"height": block.height.to_string(), "hash": block.hash.to_string()})
 }
 
-/// As lines below what was proven.
+/// The certification lines in the text output of a verified receipt or proof. Each starts with a line break.
 pub(crate) fn lines(certified: &Certified) -> String {
     let Certified {
         block, in_force, time, ..

@@ -1,7 +1,8 @@
 //! Expiry times that work while the chain's time is ahead of this machine's clock.
 //!
-//! Expiry is judged by block time, which never goes back. After blocks from a wrong clock, everything that is signed by
-//! the right time has expired already, so lifetimes must count from the chain's time until the clocks catch up.
+//! Expiry is checked against block time, which never decreases. After a leader with a fast clock has produced blocks, a
+//! transaction signed with the correct time would already be expired. Lifetimes therefore count from the chain's time
+//! until the clocks catch up.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::output::Output;
 use crate::session::Session;
 use crate::value::time_text;
 
-/// Longest wait for the chain's time, unless `--timeout` is given. If no node answers, the command's main call says so.
+/// Default timeout for reading the chain's time. If no node responds, the command's main request reports the error.
 pub(crate) const WAIT: Duration = Duration::from_secs(5);
 
 /// The chain's time, if it is ahead of this machine's clock. Warns if it is far ahead.

@@ -1,8 +1,8 @@
-//! Keeps how a change of membership is asked for: from the membership in force and what it is to become, over the
-//! approvals of administrators, to the leader, until the change holds.
+//! The common flow of a membership change: read the active membership, edit it, collect administrator approvals, send
+//! the request to the leader and wait for it to take effect.
 //!
-//! Invariants: what is signed is shown in words; a request that was sent is sent again until its fate is known, and
-//! counts once. Leaves what is changed to the verbs, and whether it may be to the ledger.
+//! Every signed change is also shown as text. A request is resent until its outcome is known, and takes effect at most
+//! once. The subcommands supply the edit, and the ledger's rules decide whether it is valid.
 
 mod difference;
 #[cfg(test)]
@@ -41,7 +41,7 @@ use crate::passphrase;
 use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, unexpected};
 use crate::value::read_duration;
 
-/// How often it is looked whether a change holds.
+/// How often to poll for the change to take effect.
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Options for approving and submitting a membership change request.
@@ -53,7 +53,7 @@ pub(crate) struct Asking {
     /// `quipu request sign`; then submit it with `quipu request send`.
     #[arg(long, value_name = "FILE")]
     sign: Option<PathBuf>,
-    /// How long the request is valid.
+    /// Time after which the request expires, such as 30min or 1h.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = read_duration)]
     expires_in: Duration,
     #[command(flatten)]
@@ -70,7 +70,7 @@ pub(crate) struct Approving {
 }
 
 impl Approving {
-    /// Their keys.
+    /// Loads the administrators' secret keys. Fails if there is none.
     pub(crate) fn keys(&self, global: &Global) -> Result<Vec<SecretKey>, Failure> {
         let own = global.network.as_ref().map(|dir| dir.join(ADMINISTRATOR_KEY_FILE));
         let own = own.filter(|file| self.administrators.is_empty() && file.is_file());
@@ -79,34 +79,34 @@ impl Approving {
             .map(|file| passphrase::open(file))
             .collect::<Result<Vec<_>, _>>()?;
         if keys.is_empty() {
-            return Err(Failure::usage("no administrator approves")
-                .hint("give the key file of an organisation's administrator with --administrator"));
+            return Err(Failure::usage("the change needs an administrator's approval")
+                .hint("pass the key file of an organisation's administrator with --administrator"));
         }
         Ok(keys)
     }
 }
 
-/// The membership in force, as a node has executed it.
+/// The active membership, as executed by a node.
 #[derive(Clone, Debug)]
 pub(crate) struct InForce {
-    /// The block that carries it.
+    /// The block that contains the membership.
     pub(crate) block: Block,
     pub(crate) membership: Membership,
 }
 
 impl InForce {
-    /// What `block` carries.
+    /// Extracts the membership from `block`. Fails if it is not a membership block.
     pub(crate) fn of(block: Block) -> Result<Self, Failure> {
         let Some(membership) = block.membership().cloned() else {
             return Err(Failure::general(
                 "protocol",
-                "the node sent a block without a membership for one with it",
+                "the node responded to a membership request with a block that contains no membership",
             ));
         };
         Ok(Self { block, membership })
     }
 
-    /// Asks any node.
+    /// Reads the active membership from any node.
     pub(crate) async fn read(client: &Client, wait: Duration) -> Result<Self, Failure> {
         let answer = match client.call(Call::Membership, wait).await? {
             Answer::Unavailable(unavailable) => return Err(unavailable.into()),
@@ -117,14 +117,14 @@ impl InForce {
         Self::of(found.block)
     }
 
-    /// Connects to the network that the command line names, and reads its membership.
+    /// Connects to the network given on the command line and reads its membership.
     pub(crate) fn fetch(global: &Global, identity: &Identity) -> Result<Self, Failure> {
         let session = Session::open(global, identity)?;
         session.run(Self::read(&session.client, global.timeout.unwrap_or(READ_TIMEOUT)))
     }
 
-    /// Who takes part now, and a client to them. If no node says so within `wait`: the founders, and the session's
-    /// client, which knows of rotated keys.
+    /// Returns the active membership and a client for its nodes. If no node responds within `wait`, returns the genesis
+    /// membership and the session's client, which knows about rotated keys.
     pub(crate) async fn or_founders(session: &Session, wait: Duration) -> Result<(Membership, Client), Failure> {
         session.client.resolve_names().await;
         let Ok(Self { membership, .. }) = Self::read(&session.client, wait).await else {
@@ -134,7 +134,7 @@ impl InForce {
         Ok((membership, client))
     }
 
-    /// The request that the block belongs to, and whether it is carried out.
+    /// The hash of the request that produced this block, and whether the change is complete (false in the joint phase).
     fn request(&self) -> Option<(Hash, bool)> {
         let Items::Membership(record) = &self.block.body().items else {
             return None;
@@ -148,7 +148,8 @@ impl InForce {
 }
 
 impl Asking {
-    /// Requests the membership that `edit` makes of the one in force. `edit` may leave the lists unsorted.
+    /// Applies `edit` to the active membership and submits the result as a change, or writes the request to the
+    /// `--sign` file. `edit` may leave the lists unsorted.
     pub(crate) fn ask(
         &self,
         global: &Global,
@@ -160,7 +161,7 @@ impl Asking {
         })
     }
 
-    /// Like [`Self::ask`], with an `edit` that can read from the network and returns additional warnings.
+    /// Like [`Self::request_change`], with an `edit` that can read from the network and returns additional warnings.
     pub(crate) fn ask_with(
         &self,
         global: &Global,
@@ -178,7 +179,7 @@ impl Asking {
             if after == before.membership {
                 return Err(Failure::general(
                     "unchanged",
-                    "that is how it is already; nothing was asked for",
+                    "the membership already has these settings; no request was sent",
                 ));
             }
             validate(&before.membership, &after)?;
@@ -196,8 +197,12 @@ impl Asking {
                 return told(output, &signed, &summary, height);
             };
             let request = RequestFile::new(before.block, signed);
-            let request =
-                request.ok_or_else(|| Failure::general("protocol", "the node sent another membership block"))?;
+            let request = request.ok_or_else(|| {
+                Failure::general(
+                    "protocol",
+                    "the node sent a membership block that does not match the request",
+                )
+            })?;
             request.create(file, &words(&request))?;
             let text = format!("written to {}; nothing was sent", file.display());
             summary.print(output, json!({"file": file}), &text)
@@ -221,7 +226,7 @@ impl Asking {
     }
 }
 
-/// Prints a completed change, with the `height` that [`carry_out`] returned.
+/// Prints a completed change, with the `height` that [`submit_change`] returned.
 pub(crate) fn told(
     output: Output,
     signed: &SignedRequest,
@@ -233,17 +238,17 @@ pub(crate) fn told(
         "height": height.map(|height| height.to_string()),
     });
     let text = match height {
-        Some(height) => format!("holds from block {height} on"),
-        None => "accepted; the nodes now refuse the key that sent the change, so its block is not known".to_owned(),
+        Some(height) => format!("in effect from block {height}"),
+        None => "accepted; its block is unknown because the nodes now reject the key that sent the change".to_owned(),
     };
     summary.print(output, json, &text)
 }
 
-/// Secret keys of administrators; one at least.
+/// Secret keys of the approving administrators. Never empty.
 pub(crate) struct Approvers(pub(crate) Vec<SecretKey>);
 
 impl Approvers {
-    /// The organisation of the first one.
+    /// The organisation of the first administrator.
     pub(crate) fn organisation(&self, membership: &Membership) -> Option<String> {
         let key = self.0.first()?.public();
         let own = membership.organisations.iter().find(|listed| listed.key == key);
@@ -262,7 +267,7 @@ impl Approvers {
         other.map(|key| Session::of(global, key.clone())).transpose()
     }
 
-    /// Adds their approvals, in the place of older ones.
+    /// Signs the request with each key, replacing any earlier approval by the same organisation.
     pub(crate) fn approve(&self, signed: &mut impl Asked, before: &Membership) -> Result<(), Failure> {
         let hash = signed.hash();
         let approvals = signed.approvals_mut();
@@ -280,7 +285,7 @@ impl Approvers {
     }
 }
 
-/// The membership in force, once no change is under way.
+/// Waits until no change is in progress, then returns the active membership.
 async fn settled(client: &Client, wait: Duration) -> Result<InForce, Failure> {
     let begun = Instant::now();
     loop {
@@ -290,18 +295,18 @@ async fn settled(client: &Client, wait: Duration) -> Result<InForce, Failure> {
         }
         if begun.elapsed() >= wait {
             let text = format!(
-                "the change that began in block {} has not ended",
+                "the membership change that began in block {} is still in progress",
                 found.block.header().height
             );
             return Err(Failure::new(Exit::Unavailable, "change_under_way", text)
-                .hint("see with `quipu network status` whether enough nodes run"));
+                .hint("check with `quipu network status` that enough nodes are running"));
         }
         sleep(LOOK).await;
     }
 }
 
-/// Sends a request to the nodes that take part now, and again where the leader was lost, until its fate is known.
-/// Returns the block from which it holds, or `None` if the change removed the session's key before that could be read.
+/// Sends a request to the current nodes until its outcome is known, resending it after a leader change. Returns the
+/// height at which it took effect, or `None` if the change removed the session's key before that could be read.
 pub(crate) async fn carry_out(
     session: &Session,
     before: &InForce,
@@ -337,7 +342,7 @@ pub(crate) async fn carry_out(
 }
 
 /// Sends the request `hash`, which builds on the membership block at `before`, until its outcome is known. `read`
-/// returns the height of the membership in force and its [`InForce::request`].
+/// returns the height of the active membership and its [`ActiveMembership::request`].
 async fn follow(
     before: Height,
     hash: Hash,
@@ -353,12 +358,15 @@ async fn follow(
                 Failure::new(
                     Exit::Unavailable,
                     "unresolved",
-                    "the change has not ended in time; it may still hold",
+                    "timed out waiting for the change; it may still take effect",
                 )
-                .hint("see `quipu node list`, and whether enough nodes run: `quipu network status`")
+                .hint(
+                    "check the membership with `quipu node list`, and check with `quipu network status` that \
+                     enough nodes are running",
+                )
             }));
         }
-        // A call that the deadline cuts short says less than the last refusal, which the next turn returns.
+        // A timeout at the deadline is less informative than the last rejection, which the next iteration returns.
         let is_cut_short = |refused: &Option<Failure>| refused.is_some() && Instant::now() >= until;
         let (height, request) = match read(left).await {
             Err(_) if is_cut_short(&refused) => continue,
@@ -368,8 +376,8 @@ async fn follow(
             Some((request, true)) if request == hash => return Ok(height),
             Some((request, false)) if request == hash => {}
             _ if height > before => {
-                let text = format!("another change came first, in block {height}; nothing came of this one");
-                return Err(Failure::new(Exit::Rejected, "overtaken", text).hint("ask for it again"));
+                let text = format!("another change took effect first, in block {height}; this one was not applied");
+                return Err(Failure::new(Exit::Rejected, "overtaken", text).hint("request the change again"));
             }
             _ => match send(left).await {
                 Ok(passing) => refused = passing,
@@ -383,7 +391,7 @@ async fn follow(
     }
 }
 
-/// Hands the request to the leader. Answers with a refusal that may pass.
+/// Sends the request to the leader. Returns `None` if it was accepted, or the rejection if that is temporary.
 async fn send(client: &Client, signed: &SignedRequest, wait: Duration) -> Result<Option<Failure>, Failure> {
     let request = codec::encode(signed);
     match client.call(Call::Change { request }, wait).await? {

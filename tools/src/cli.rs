@@ -1,7 +1,7 @@
-//! Keeps the tree of verbs: what the command line accepts, from which help, completions and man pages follow.
+//! The top level of the command line: global options and the list of subcommands. Help, completions and man pages are
+//! generated from it, and each subcommand's own module defines its arguments.
 //!
-//! Invariant: a command line that is not understood ends with exit code 2, in JSON mode with an error object, before
-//! anything was done. Leaves what each verb takes to the verb's own file.
+//! An invalid command line exits with code 2 before anything is done. In JSON mode, the error is a JSON object.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -24,7 +24,10 @@ use crate::{
 const EXIT_CODES: &str = "Exit codes: 0 ok, 1 failure, 2 usage, 3 verification failed, 4 not found, \
     5 unavailable or timed out, 6 rejected by the ledger.";
 
-/// Quipu, a permissioned append-only ledger: networks, transactions, reads, offline verification.
+/// Command-line client for Quipu, a permissioned append-only ledger.
+///
+/// Sends transactions, reads the state, manages a network's membership, and verifies chains, receipts and proofs
+/// offline. Commands that contact a network need --network and, except on a development network, a key file.
 #[derive(Debug, Parser)]
 #[command(name = "quipu", version, propagate_version = true, after_help = EXIT_CODES, max_term_width = 100)]
 pub(crate) struct Cli {
@@ -37,7 +40,7 @@ pub(crate) struct Cli {
 /// Options accepted by every subcommand.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Global {
-    /// Output format. JSON output is one object; errors are then JSON too, on standard error.
+    /// Output format. With json, errors are JSON objects too, on standard error.
     #[arg(
         long,
         global = true,
@@ -57,8 +60,8 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) network: Option<PathBuf>,
-    /// A node to ask first, as shown by `quipu node list`. Needed if the nodes of the genesis have moved or are gone.
-    /// KEY is 64 hex digits or a public key file. Can be repeated.
+    /// A seed node to try first, with its key and address as shown by `quipu node list`. Needed if the nodes in the
+    /// genesis have moved or are gone. KEY is 64 hex digits or a public key file. Can be repeated.
     #[arg(
         long = "contact",
         global = true,
@@ -68,14 +71,14 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) contacts: Vec<Contacts>,
-    /// How long to wait for the network (default: 10s for reads, 30s for a transaction, 120s for each transaction of a
-    /// bulk submission).
+    /// How long to wait for the network, such as 500ms, 30s or 2min (default: 10s for reads, 30s for a transaction or a
+    /// membership change, 120s for each transaction of a bulk submission, 60s for `watch` and for starting nodes).
     #[arg(long, global = true, value_name = "TIME", value_parser = read_duration)]
     pub(crate) timeout: Option<Duration>,
 }
 
 impl Global {
-    /// The contacts of every `--contact`.
+    /// The seed nodes from all `--contact` options.
     pub(crate) fn contacts(&self) -> Vec<Contact> {
         self.contacts.iter().flat_map(|contacts| contacts.0.clone()).collect()
     }
@@ -84,7 +87,8 @@ impl Global {
 /// The identity used to connect to the network.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Identity {
-    /// The key file of a member (default for a development network: its client.key).
+    /// The private key file of a member, used to connect and to sign transactions (default for a development network:
+    /// its client.key).
     #[arg(
         id = "identity",
         long = "key",
@@ -99,31 +103,56 @@ pub(crate) struct Identity {
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run development networks of real nodes on this machine.
+    /// Run a development network on this machine, or show any network's status.
+    ///
+    /// A development network consists of ordinary quipu-node processes on 127.0.0.1. Its genesis, keys, data and logs
+    /// are all in one directory, which other commands accept as --network.
     #[command(subcommand)]
     Network(network::Network),
     /// Manage nodes: list, add, promote, remove, rotate keys, transfer leadership.
+    ///
+    /// Adding, promoting, removing, replacing and rotating are membership changes. A change needs the approval of as
+    /// many organisations as the `approvals` parameter says. Pass their administrator keys with --administrator, or use
+    /// --sign to write a request file for the others to sign.
     #[command(subcommand)]
     Node(node::Node),
-    /// Manage members, the accounts that may send transactions: list, add, set roles, revoke, rotate keys.
+    /// Manage members, the accounts that may send transactions.
+    ///
+    /// Every subcommand except `list` is a membership change, which needs the approval of as many organisations as the
+    /// `approvals` parameter says. Pass their administrator keys with --administrator, or use --sign to write a request
+    /// file for the others to sign.
     #[command(subcommand)]
     Member(member::Member),
     /// Manage organisations: list, add, remove, replace an administrator's key.
+    ///
+    /// Every member and node belongs to an organisation, and each organisation has one administrator key, with which it
+    /// approves membership changes. Every subcommand except `list` is such a change.
     #[command(subcommand)]
     Organisation(organisation::Organisation),
     /// Manage namespaces and who may write to them: list, add, set writers, remove.
+    ///
+    /// A namespace is a separate key space with its own write permissions. All members can read all namespaces. Every
+    /// subcommand except `list` is a membership change, which administrators must approve.
     #[command(subcommand)]
     Namespace(namespace::Namespace),
     /// Show and set the network's parameters, such as the number of approvals that a change needs.
     #[command(subcommand)]
     Parameter(parameter::Parameter),
-    /// Show, sign and send membership change requests that need several administrators' signatures.
+    /// Show, sign and send requests that need several administrators' approval.
+    ///
+    /// A membership command with --sign writes a request file instead of sending the change. The administrators pass
+    /// the file around and each adds an approval offline, so that their keys never have to be on one machine. Recovery
+    /// requests from `quipu-node recover` are shown and signed the same way.
     #[command(subcommand)]
     Request(request::Request),
     /// Generate and inspect keys.
     #[command(subcommand)]
     Key(key::Key),
     /// Build a signed genesis from the organisations' public files (the genesis ceremony).
+    ///
+    /// The genesis defines a new network. Each organisation writes its public file with `organisation`, one of them
+    /// combines the files with `new`, and each then reviews the result with `show` and signs it with `sign`. `check`
+    /// confirms that the genesis is complete. All steps work offline.
     #[command(subcommand)]
     Genesis(genesis::Genesis),
     /// Create, send and look up transactions.
@@ -139,25 +168,57 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Proof(proof::Proof),
     /// Read the value of a key.
+    ///
+    /// Prints the latest value, or with --at the value at an earlier height. With --proof, the value is verified
+    /// against the voters' signatures, so the responding node need not be trusted. Exits with code 4 if the key does
+    /// not exist.
     Get(get::Get),
-    /// List the keys that start with a prefix, in order.
+    /// List the keys that start with a prefix, with their values.
+    ///
+    /// Prints one tab-separated key and value per line, in key order and all from the state at one height. If there are
+    /// more keys than --limit, prints the options for the next page on standard error.
     Scan(scan::Scan),
-    /// Read all versions of a key, oldest first.
+    /// List all versions of a key, oldest first.
+    ///
+    /// Prints one line per write or deletion, with tab-separated columns: version (HEIGHT.POSITION), transaction id,
+    /// value, time, sender and operations. If there are more versions than --limit, prints the options for the next
+    /// page on standard error. Exits with code 4 if the key was never written.
     History(history::History),
     /// Inspect blocks.
     #[command(subcommand)]
     Block(block::Block),
     /// Stream blocks as they are executed.
+    ///
+    /// Prints one line per block (height, time, hash and contents) until interrupted. No block is skipped or repeated
+    /// if a node fails or the leader changes. With --output json, each line is one JSON object.
     Watch(watch::Watch),
-    /// Monitor the nodes: roles, heights, rates, queues, and where transactions wait.
+    /// Monitor the nodes: roles, heights, rates, queues and latencies.
+    ///
+    /// Shows a full-screen view that refreshes every second; press q to quit. With --once, with --output json, or if
+    /// the output is not a terminal, samples for one second and prints the result.
     Top(top::Top),
     /// Check a node's configuration, disk, limits, clock and peers, and suggest fixes.
+    ///
+    /// Run it on the node's machine, as a user who can read the node's key. It is safe to run while the node is
+    /// running. Prints one line per check, marked `fine`, `doubtful` (a warning) or `wrong`, and exits with code 1 if
+    /// any check is `wrong`.
     Doctor(doctor::Doctor),
-    /// Verify a stopped node, a copy or an export offline, verify a running node's chain, or compare two of these.
+    /// Verify a copy of the chain, or compare two copies.
+    ///
+    /// The source can be a stopped node's directory, a copy of it or an export, which are verified offline and not
+    /// modified, or a running node, which needs a member's key. Only the genesis is trusted. By default, checks all
+    /// hashes and signatures and re-executes every transaction. Prints what was verified and any findings, and exits
+    /// with code 3 if verification fails.
     Verify(verify::Verify),
     /// Export the whole chain of a stopped node, a copy or a backup to one file.
+    ///
+    /// Works offline and does not modify the source, which must have every block since the genesis. Never overwrites an
+    /// existing file. Prints the last block and the number of transactions.
     Export(export::Export),
-    /// Create a copy of the chain from an export, fully verifying it in the process.
+    /// Verify an export and create a copy of the chain from it.
+    ///
+    /// Re-executes every transaction, and fills the directory only if the export is valid. The result is a backup,
+    /// which `quipu backup restore` can turn into a node. Exits with code 3 if verification fails.
     Import(import::Import),
     /// Back up running nodes, verify backups, and restore them as new nodes.
     #[command(subcommand)]
@@ -204,10 +265,10 @@ impl Command {
     }
 }
 
-/// The command line as it was given.
+/// Parses the command line of this process.
 ///
 /// # Errors
-/// The exit code, once help or the error has been written.
+/// Returns the exit code after printing the help, the version or a usage error.
 pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
     let words: Vec<OsString> = std::env::args_os().collect();
     let error = match Cli::try_parse_from(&words) {
@@ -221,7 +282,7 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
     let output = Output::new(if wants_json(&words) { Format::Json } else { Format::Text });
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            // A reader that has gone needs no help.
+            // Ignore a closed output pipe.
             let _ = error.print();
             Err(ExitCode::SUCCESS)
         }
@@ -232,7 +293,8 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
                 .next()
                 .unwrap_or_default()
                 .trim_start_matches("error: ");
-            Err(output.failed(&Failure::usage(message.trim()).hint("quipu help, or the verb with --help")))
+            Err(output
+                .failed(&Failure::usage(message.trim()).hint("see `quipu help`, or run the subcommand with --help")))
         }
         _ => {
             let _ = error.print();
@@ -241,12 +303,12 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
     }
 }
 
-/// Takes an empty path as well: an empty variable of the environment means the same as none.
+/// A path parser that accepts an empty value, so that an empty environment variable can be treated as unset.
 pub(crate) fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(PathBuf::from)
 }
 
-/// Whether JSON was asked for, on a command line that could not be read.
+/// Whether JSON output was requested on a command line that failed to parse.
 fn wants_json(words: &[OsString]) -> bool {
     let by_option = words
         .iter()
@@ -262,7 +324,8 @@ mod tests {
 
     use super::Cli;
 
-    /// What clap asserts in debug builds only, and what a flattened group of options can break unseen.
+    /// Checks for duplicate argument ids and long names, which flattened option groups can introduce and which clap
+    /// detects only in debug builds.
     fn check(command: &clap::Command) {
         let mut ids: Vec<&str> = command
             .get_arguments()

@@ -1,7 +1,7 @@
-//! Keeps `doctor`: looks at everything that a node rests on, and says what to do where something is amiss.
+//! `doctor`: checks a node's configuration and environment, and suggests a fix for each problem.
 //!
-//! Invariants: it changes nothing, but for a small file on the node's disk that it writes, measures and removes; a
-//! running node goes on; one check that fails keeps none of the others from being made, unless they rest on it.
+//! It is safe to run on a running node. Its only write to the node's disk is a small temporary file for measuring fsync
+//! latency. A failed check skips only the checks that depend on it.
 
 mod disk;
 mod machine;
@@ -28,24 +28,24 @@ pub(crate) struct Doctor {
     passphrase: Option<String>,
 }
 
-/// How a check ended.
+/// The severity of a check's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     Fine,
-    /// The node runs, but not as well as it could, or not for long.
+    /// The node can run, but with reduced performance or at risk of failing soon.
     Doubtful,
     /// The node cannot do its work.
     Wrong,
 }
 
-/// What a check has found.
+/// The result of one check.
 #[derive(Debug)]
 struct Finding {
-    /// What was looked at.
+    /// The name of the check.
     check: &'static str,
     verdict: Verdict,
     said: String,
-    /// What to do about it; empty where it is fine.
+    /// The suggested fix. Empty if the check passed.
     advice: String,
 }
 
@@ -67,7 +67,7 @@ impl Finding {
         Self {
             check,
             verdict,
-            // Whoever points at a line of a file ends with an empty one.
+            // Parse errors that quote a line of a file end with a blank line.
             said: said.trim_end().to_owned(),
             advice,
         }
@@ -110,14 +110,14 @@ impl Doctor {
         if wrong == 0 {
             return Ok(());
         }
-        let text = format!("{wrong} of {} checks found something wrong", findings.len());
-        Err(Failure::general("not_well", text).hint("each of them says what to do"))
+        let text = format!("{wrong} of {} checks failed", findings.len());
+        Err(Failure::general("not_well", text).hint("each failed check suggests a fix"))
     }
 
     fn examine(&self) -> Result<Vec<Finding>, Failure> {
         if !self.dir.is_dir() {
             let text = format!("{}: there is no such directory", self.dir.display());
-            return Err(Failure::usage(text).hint("give the directory that `quipu-node init` has made"));
+            return Err(Failure::usage(text).hint("pass the directory created by `quipu-node init`"));
         }
         let prepared = start::prepare(&self.dir, self.passphrase.as_deref());
         let mut findings = vec![match &prepared {
@@ -128,7 +128,11 @@ impl Doctor {
                     format!("a node of network '{network}', listens on {listen}"),
                 )
             }
-            Err(error) => Finding::wrong("configuration", error.to_string(), "mend that first; then ask again"),
+            Err(error) => Finding::wrong(
+                "configuration",
+                error.to_string(),
+                "fix this first, then run `quipu doctor` again",
+            ),
         }];
         let running = is_running(&self.dir);
         let config = prepared.as_ref().ok().map(|prepared| &prepared.config);
@@ -141,9 +145,9 @@ impl Doctor {
     }
 }
 
-/// Whether a process holds the directory.
+/// Whether a process holds the lock on the node directory.
 fn is_running(dir: &Path) -> bool {
     let lock = std::fs::File::open(dir.join(start::LOCK_FILE));
-    // Where it can be had, it is given back at once.
+    // If the lock is free, it is released again immediately.
     lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(std::fs::TryLockError::WouldBlock)))
 }

@@ -1,4 +1,4 @@
-//! Keeps `completions` and `man`: both follow from the tree of verbs in `cli`, so they are never behind it.
+//! `completions` and `man`. Both are generated from the clap definition, so they always match it.
 
 use std::path::{Path, PathBuf};
 
@@ -44,8 +44,8 @@ impl Man {
         let mut command = &root;
         for word in &self.verb {
             command = command.find_subcommand(word).ok_or_else(|| {
-                Failure::usage(format!("there is no verb '{}'", self.verb.join(" ")))
-                    .hint("`quipu help` lists the verbs")
+                Failure::usage(format!("there is no subcommand '{}'", self.verb.join(" ")))
+                    .hint("`quipu help` lists the subcommands")
             })?;
         }
         output.bytes(&page(command)?)
@@ -61,7 +61,7 @@ fn page(command: &clap::Command) -> Result<Vec<u8>, Failure> {
 fn write_all(command: &clap::Command, dir: &Path) -> Result<(), Failure> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
     let path = dir.join(format!("{name}.1"));
-    std::fs::create_dir_all(dir).map_err(|error| Failure::file(dir, "make", &error))?;
+    std::fs::create_dir_all(dir).map_err(|error| Failure::file(dir, "create", &error))?;
     std::fs::write(&path, page(command)?).map_err(|error| Failure::file(&path, "write", &error))?;
     let mut verbs = command.get_subcommands().filter(|verb| verb.get_name() != "help");
     verbs.try_for_each(|verb| write_all(verb, dir))

@@ -1,7 +1,8 @@
-//! Writes a new file under a hidden name beside its place, until it is whole.
+//! Atomic file creation: a file is written under a hidden temporary name and renamed when it is complete.
 //!
-//! Invariants: what has its name is whole and on the disk; nothing is replaced; what fails leaves nothing. A draft is
-//! locked while it is written, so the next run can recognise and remove that of a killed process.
+//! A file with its final name is complete and durable. An existing file is never replaced, and a failure leaves nothing
+//! behind. The temporary file is locked while it is written, so that the next run can recognise and remove one left by
+//! a killed process.
 
 use std::ffi::OsString;
 use std::fs::{self, File, TryLockError};
@@ -14,7 +15,7 @@ use rustix::io::Errno;
 
 use crate::failure::Failure;
 
-/// A file that is being written.
+/// A temporary file that gets its final name on [`Self::commit`], and is removed if dropped before that.
 #[derive(Debug)]
 pub(crate) struct Draft {
     path: PathBuf,
@@ -24,14 +25,14 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    /// Begins a file that is to be `path`.
+    /// Creates the temporary file for `path` and returns a handle for writing to it. Fails if `path` exists.
     pub(crate) fn file(path: &Path) -> Result<(Self, File), Failure> {
         let Some(name) = path.file_name() else {
-            let text = format!("'{}' is no name for something new", path.display());
+            let text = format!("'{}' is not a valid name for a new file", path.display());
             return Err(Failure::usage(text));
         };
         if path.symlink_metadata().is_ok() {
-            let text = format!("{} is there already; nothing was changed", path.display());
+            let text = format!("{} already exists; nothing was changed", path.display());
             return Err(Failure::general("exists", text).hint("choose another name, or remove it"));
         }
         let mut hidden = OsString::from(".");
@@ -41,9 +42,9 @@ impl Draft {
         let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::AlreadyExists => {
                 let text = format!("another process is writing {}", path.display());
-                Failure::general("exists", text).hint("wait for it to end, or choose another name")
+                Failure::general("exists", text).hint("wait for it to finish, or choose another name")
             }
-            _ => Failure::file(path, "make", &error),
+            _ => Failure::file(path, "create", &error),
         };
         let file = create(&draft).map_err(failed)?;
         let writer = file.try_clone();
@@ -52,13 +53,13 @@ impl Draft {
         Ok((begun, writer.map_err(Failure::from)?))
     }
 
-    /// Gives it its name. All of it must be on the disk.
+    /// Renames the file to its final name and syncs the directory. The caller must have synced the contents.
     pub(crate) fn keep(self) -> io::Result<()> {
         // Opened first: a failure after the rename would leave a file that blocks the next attempt.
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = File::open(parent.unwrap_or(Path::new(".")))?;
         match renameat_with(CWD, &self.draft, CWD, &self.path, RenameFlags::NOREPLACE) {
-            // Not every file system can make sure that nothing is replaced.
+            // Some file systems do not support `RENAME_NOREPLACE`.
             Err(Errno::INVAL | Errno::NOSYS) if self.path.symlink_metadata().is_err() => {
                 fs::rename(&self.draft, &self.path)?;
             }
@@ -68,7 +69,7 @@ impl Draft {
     }
 }
 
-/// Removes what was not kept. If that fails, the next run does it.
+/// Removes an uncommitted file. If that fails, the next run removes it.
 impl Drop for Draft {
     fn drop(&mut self) {
         if is_at(&self.file, &self.draft) {
@@ -77,7 +78,8 @@ impl Drop for Draft {
     }
 }
 
-/// Creates and locks a draft, in place of an abandoned one. Fails with `AlreadyExists` if another process has it.
+/// Creates and locks the temporary file, replacing an abandoned one. Fails with `AlreadyExists` if another process
+/// holds its lock.
 fn create(draft: &Path) -> io::Result<File> {
     if let Ok(found) = draft.symlink_metadata() {
         let left = found.is_file().then(|| File::open(draft).ok()).flatten();

@@ -1,7 +1,7 @@
-//! Keeps `evidence verify`: a file in which a node has lied, or that one left when it stopped, against a genesis,
-//! without any network.
+//! `evidence verify`: offline verification, against a genesis, of evidence that a node misbehaved or of why a node
+//! halted.
 //!
-//! Invariant: exit 0 only where signatures prove something; nothing is taken from whoever accuses.
+//! The command succeeds only if the signatures prove the claim. The accuser is not trusted.
 
 use std::path::PathBuf;
 
@@ -24,15 +24,16 @@ use crate::verify::{verdict, watched};
 /// Verify evidence that a node has misbehaved, or evidence of why a node has stopped.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Evidence {
-    /// Verify evidence using only the genesis, and show who signed what. Exits with 3 if it proves nothing.
+    /// Verify an evidence file offline and show who signed what.
+    ///
+    /// Nodes store evidence in their directories: `evidence-*` files against a node that misbehaved, and
+    /// `contradiction-*` or `divergence-*` files if they halted because a majority signed a different block or
+    /// execution result from their own. Needs the genesis and, for evidence about a snapshot, a copy of the chain.
+    /// Exits with code 3 if the file proves nothing.
     Verify(Verify),
 }
 
-/// Verify evidence using only the genesis, and show who signed what.
-///
-/// Nodes store evidence in their directories: `evidence-*` files against a node that misbehaved, and `contradiction-*`
-/// or `divergence-*` files if they stopped because a majority signed a different block or a different execution result
-/// from their own.
+/// Verify an evidence file offline and show who signed what.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
     #[command(flatten)]
@@ -69,30 +70,34 @@ impl Verify {
         output.data(&guilty_json(&guilty), guilty_text(&guilty))
     }
 
-    /// Who has signed that image of the state, if it is false.
+    /// Checks a signed snapshot manifest against the `--copy` chain, and identifies its signer if the snapshot is
+    /// wrong.
     fn signer_of_false(&self, signed: SignedManifest, genesis: &Block, output: Output) -> Result<Guilty, Failure> {
         let Some(copy) = &self.copy else {
-            let text = "it is an image of the state: whether that is false shows only to who has the chain";
-            return Err(Failure::new(Exit::Usage, "needs_copy", text).hint("name a copy of the chain with --copy DIR"));
+            let text = "the evidence is a state snapshot, which can only be checked against the chain";
+            return Err(Failure::new(Exit::Usage, "needs_copy", text).hint("pass a copy of the chain with --copy DIR"));
         };
         let (report, found) = watched(output, |progress| verify::judge_image(copy, genesis, signed, progress))?;
         verdict(&report)?;
         match found {
             ImageVerdict::False(guilty) => Ok(*guilty),
-            ImageVerdict::True => Err(self.refused("the image is the state that this chain leads to")),
+            ImageVerdict::True => Err(self.refused("the snapshot matches the state of this chain")),
             ImageVerdict::Open => Err(self.refused(
-                "the copy shows nothing of it: it has another block there, or ends before, or no node has that key",
+                "the copy cannot confirm or refute the snapshot: it has a different block at that height, \
+                     ends earlier, or has no node with the signer's key",
             )),
         }
     }
 
     fn refused(&self, why: &str) -> Failure {
         let message = format!("{}: {why}", self.offline.name());
-        Failure::new(Exit::Verification, "false_evidence", message).hint("accuse nobody of anything because of it")
+        Failure::new(Exit::Verification, "false_evidence", message)
+            .hint("do not treat this file as evidence against any node")
     }
 }
 
-/// What a majority has signed, and who has lied besides.
+/// The JSON form of a verified halt proof: what the quorum signed, what the halted node had, and any proven
+/// misbehaviour.
 fn ruling_json(ruling: &Ruling) -> Value {
     let result = |executed: &Executed| {
         json!({
@@ -137,14 +142,14 @@ fn guilty_text(guilty: &Guilty) -> String {
     )
 }
 
-/// Why no honest node signs that.
+/// The protocol rule that the signed statements violate.
 const fn why(said: &Said) -> &'static str {
     match said {
-        Said::Blocks { .. } => "a leader makes one block for each height of its term, and opens the term once",
+        Said::Blocks { .. } => "a leader creates one block per height in its term, and only one opening block",
         Said::Votes { .. } => "a voter votes for one candidate in a term",
         Said::Stored { .. } => "a voter signs one block for each height of a term",
-        Said::Result { .. } => "what comes of the same blocks is the same for everybody",
-        Said::Image { .. } => "the state after a block is the same for everybody",
+        Said::Result { .. } => "executing the same blocks gives the same result on every node",
+        Said::Image { .. } => "the state after a block is the same on every node",
     }
 }
 

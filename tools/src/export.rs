@@ -1,7 +1,7 @@
-//! Keeps `export`: the whole chain of a stopped node, a copy or a backup in one file.
+//! `export`: writes the whole chain of a stopped node, a copy or a backup to one file.
 //!
-//! Invariants: what has its name is whole; nothing is written over; the copy is not changed. Leaves what an export of
-//! the format `blocks` proves to `verify`.
+//! The output file appears only when it is complete and never replaces an existing file. The source is not modified.
+//! Verifying the export is left to `quipu verify`.
 
 mod lines;
 mod target;
@@ -35,7 +35,7 @@ pub(crate) struct Export {
     out: Option<PathBuf>,
 }
 
-/// How an export is written.
+/// The format of an export.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Format {
     /// All signed data: `quipu verify` checks it using only the genesis, and `quipu import` creates a copy from it.
@@ -45,7 +45,7 @@ enum Format {
     Ndjson,
 }
 
-/// An export under way.
+/// An export in progress.
 enum Draft {
     Blocks(Writer<Target>),
     Lines(Target),
@@ -130,7 +130,7 @@ impl Draft {
 }
 
 fn not_exported(error: ChainError) -> Failure {
-    let elsewhere = "export from a node that keeps everything; `quipu network status` shows which one has it";
+    let elsewhere = "export from a node that has the full history; `quipu network status` shows which nodes do";
     match error {
         ChainError::Place(error @ VerifyError::InUse { .. }) => {
             Failure::general("in_use", error).hint("stop the node, or export a backup of it: `quipu backup create`")
@@ -154,5 +154,5 @@ fn not_read(error: StoreError) -> Failure {
 
 fn wrong(error: impl std::fmt::Display) -> Failure {
     Failure::new(Exit::Verification, "damaged", error)
-        .hint("there is no whole export; `quipu verify` names all that is wrong with a copy")
+        .hint("the export is incomplete; `quipu verify` lists all problems in the source directory")
 }

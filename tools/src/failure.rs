@@ -1,7 +1,7 @@
-//! Keeps what went wrong, for the person who has to do something about it: what happened, to what, what to do next.
+//! The error type of the command line: an exit code, a machine-readable code, a message and a hint.
 //!
-//! Invariants: exit codes and `code` are stable, sentences are not. A failure knows its own exit code, so no verb
-//! chooses a number. A reader that went away (a closed pipe) is no failure of ours.
+//! Exit codes and `code` values are stable, and messages are not. Each error carries its exit code, so subcommands
+//! never choose a number. A closed output pipe is not treated as a failure.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -20,42 +20,41 @@ use quipu_node::request_file::RequestFileError;
 
 use crate::value::time_text;
 
-/// How much clocks differ without anybody having to look.
+/// Clock skew up to which the network's time is not reported as being ahead.
 const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
 
 /// Advice for an error of the operating system while a store is read or written.
-pub(crate) const ENVIRONMENT_HINT: &str = "this says nothing about the data; check the limit on open files \
-                                           (`ulimit -n`), free memory and disk space, file permissions and the disk, \
-                                           then try again";
+pub(crate) const ENVIRONMENT_HINT: &str = "this does not indicate corrupt data; check the limit on open files (`ulimit -n`), free memory and disk \
+     space, file permissions and the disk, then try again";
 
-/// What the program ends with.
+/// The category of an error, which determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {
-    /// The reader of our output has gone: nothing is wrong, and nobody is there to be told.
+    /// The output pipe was closed. The process exits successfully and prints nothing.
     Quiet,
-    /// Anything that has no code of its own.
+    /// Any error without a more specific category.
     Failure,
-    /// The command line is wrong.
+    /// The command line is invalid.
     Usage,
-    /// A copy is not what it should be.
+    /// Data failed verification.
     Verification,
-    /// What was asked for is not there.
+    /// The requested item does not exist.
     NotFound,
-    /// Nobody could answer in time.
+    /// No node could serve the request in time.
     Unavailable,
-    /// The ledger refused a transaction, or executed it without effect.
+    /// The ledger rejected a transaction or request, or a transaction failed during execution.
     Rejected,
 }
 
-/// Why a verb ends without success.
+/// The error with which a subcommand ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) exit: Exit,
-    /// Stable, for programs.
+    /// A stable identifier for programs.
     pub(crate) code: Cow<'static, str>,
-    /// What happened, and to what.
+    /// What went wrong, and where.
     pub(crate) message: String,
-    /// What to do next; empty where the message says it.
+    /// What to do next. Empty if the message already says it.
     pub(crate) hint: String,
 }
 
@@ -77,7 +76,7 @@ impl Failure {
         Self::new(Exit::Usage, "usage", message)
     }
 
-    /// A file that could not be used.
+    /// An I/O error on a file. `action` is the verb in "cannot ... it", such as "read".
     pub(crate) fn file(path: &std::path::Path, action: &str, error: &io::Error) -> Self {
         let code = if error.kind() == io::ErrorKind::NotFound {
             "no_such_file"
@@ -88,7 +87,7 @@ impl Failure {
         Self::general(code, format!("{name}: cannot {action} it: {error}"))
     }
 
-    /// A store could not be read for a reason outside it.
+    /// An operating system error that prevented reading a store, as opposed to corruption.
     pub(crate) fn environment(message: impl Display) -> Self {
         Self::general("environment", message).hint(ENVIRONMENT_HINT)
     }
@@ -102,7 +101,7 @@ impl Failure {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        Self::general("io", format!("the system failed: {error}"))
+        Self::general("io", format!("I/O error: {error}"))
     }
 }
 
@@ -111,7 +110,7 @@ impl From<KeyFileError> for Failure {
         let failure = Self::general("key_file", &error);
         match error {
             KeyFileError::PassphraseNeeded { .. } => failure.hint("set QUIPU_PASSPHRASE, or run this on a terminal"),
-            KeyFileError::Missing { .. } => failure.hint("`quipu key generate FILE` makes a key"),
+            KeyFileError::Missing { .. } => failure.hint("create a key with `quipu key generate FILE`"),
             _ => failure,
         }
     }
@@ -169,40 +168,38 @@ impl From<ClientError> for Failure {
         let message = error.to_string();
         match error {
             ClientError::Refused { code, key, .. } => match code {
-                CloseCode::Stranger => Self::new(
-                    Exit::Rejected,
-                    "stranger",
-                    format!("{message}; the key shown was {key}"),
-                )
-                .hint("choose a member's key with --key or QUIPU_KEY, or have an administrator enrol this one"),
+                CloseCode::Stranger => {
+                    Self::new(Exit::Rejected, "stranger", format!("{message}; the key used was {key}"))
+                        .hint("choose a member's key with --key or QUIPU_KEY, or have an administrator enrol this one")
+                }
                 CloseCode::Protocol => Self::general("protocol", message)
-                    .hint("the node speaks another version; use the quipu that came with it"),
+                    .hint("the node uses a different protocol version; use the quipu binary from the node's release"),
                 CloseCode::Stopping | CloseCode::Replaced | CloseCode::Full => {
                     Self::new(Exit::Unavailable, "refused", message).hint("try again in a moment")
                 }
             },
             ClientError::Unreachable { .. } => Self::new(Exit::Unavailable, "unreachable", message).hint(
-                "see whether the nodes run (`quipu network status`), or give them longer with --timeout; if they have \
-                 moved or were replaced, name one with --contact KEY@HOST:PORT",
+                "check that the nodes are running (`quipu network status`), or increase --timeout; if they \
+                     have moved or were replaced, specify one with --contact KEY@HOST:PORT",
             ),
             ClientError::Unresolved { .. } => Self::new(Exit::Unavailable, "unresolved", message),
             ClientError::Protocol { .. } => Self::general("protocol", message)
-                .hint("the node speaks another version; use the quipu that came with it"),
+                .hint("the node uses a different protocol version; use the quipu binary from the node's release"),
             ClientError::Setup(_) => Self::general("client", message),
         }
     }
 }
 
-/// A refusal for people: times as dates.
+/// Formats a rejection, with timestamps as dates.
 pub(crate) fn rejection_text(rejection: &Rejection) -> String {
     match rejection {
         Rejection::Expired { expires_at, now } => format!(
-            "the transaction expired at {}; for the network it is {}",
+            "the transaction expired at {}; the network's time is {}",
             time_text(*expires_at),
             time_text(*now)
         ),
         Rejection::ExpiryTooFar { expires_at, latest } => format!(
-            "the transaction expires at {}; the network allows {} at the latest now",
+            "the transaction expires at {}, but the latest expiry that the network currently allows is {}",
             time_text(*expires_at),
             time_text(*latest)
         ),
@@ -210,7 +207,7 @@ pub(crate) fn rejection_text(rejection: &Rejection) -> String {
     }
 }
 
-/// Whether a time is further in the future of this machine than clocks usually differ.
+/// Whether `time` is ahead of this machine's clock by more than [`CLOCK_SKEW_TOLERANCE`].
 fn is_ahead(time: TimeMs) -> bool {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Duration::from_millis(time.get()) > now.saturating_add(CLOCKS_DIFFER)
@@ -221,19 +218,20 @@ impl From<Rejection> for Failure {
         let hint = match &rejection {
             Rejection::Expired { now, .. } if is_ahead(*now) => {
                 "the network's time is ahead of this machine's: its genesis is dated in the future, or this clock is \
-                 behind; compare with `quipu genesis show`, or sign one with a longer --expires-in"
+                 behind; compare with `quipu genesis show`, or sign again with a longer --expires-in"
             }
             Rejection::TooLarge { .. } => {
-                "split it, or keep large values elsewhere and store their hash with `tx put --hash-file`"
+                "split the transaction, or store large values elsewhere and record their hash with `tx put \
+                     --hash-file`"
             }
             Rejection::WrongNetwork { .. } => "choose the network that it was signed for with --network",
-            Rejection::Expired { .. } => "it was not executed; make and sign a new one",
-            Rejection::ExpiryTooFar { .. } => "sign one with a shorter --expires-in",
+            Rejection::Expired { .. } => "it was not executed; create and sign a new transaction",
+            Rejection::ExpiryTooFar { .. } => "sign it again with a shorter --expires-in",
             Rejection::UnknownMember => "choose a member's key with --key or QUIPU_KEY",
             Rejection::NotPermitted { .. } => {
                 "`quipu namespace list` shows who may write in each namespace; choose with --namespace and --key"
             }
-            Rejection::Busy { .. } => "try again, more slowly",
+            Rejection::Busy { .. } => "try again at a lower rate",
             Rejection::Malformed(_) | Rejection::BadSignature => "sign it again with this version of quipu",
         };
         Self::new(Exit::Rejected, rejection.code(), rejection_text(&rejection)).hint(hint)
@@ -244,8 +242,11 @@ impl From<ChangeRefusal> for Failure {
     fn from(refusal: ChangeRefusal) -> Self {
         let (code, failure) = (refusal.code(), refusal.to_string());
         let hint = match refusal {
-            ChangeRefusal::NoQuorum { .. } => "start the silent nodes first, or replace them one by one",
-            ChangeRefusal::Invalid(_) => "`quipu node list` and `quipu member list` show what holds now; ask again",
+            ChangeRefusal::NoQuorum { .. } => "start the unreachable nodes first, or replace them one at a time",
+            ChangeRefusal::Invalid(_) => {
+                "check the current membership with `quipu node list` and `quipu member list`, then request the \
+                 change again"
+            }
             _ => "",
         };
         Self::new(Exit::Rejected, code, failure).hint(hint)
@@ -271,13 +272,14 @@ impl From<Unavailable> for Failure {
         let failure = Self::new(exit, code, &unavailable);
         match unavailable {
             Unavailable::NoLeader => failure.hint(
-                "a majority of the nodes must run; see `quipu network status`, or read what one node has with \
-                 --consistency local",
+                "a majority of the voters must be running; see `quipu network status`, or read one node's \
+                     state with --consistency local",
             ),
             Unavailable::NotKnownHere { .. } => failure.hint(
-                "no node that answered has all of the chain: `quipu network status` shows which one still fetches it",
+                "no responding node has the whole chain; `quipu network status` shows which nodes are still \
+                     backfilling",
             ),
-            Unavailable::NotAdministrator { .. } => failure.hint("give that administrator's key file with --key"),
+            Unavailable::NotAdministrator { .. } => failure.hint("pass that administrator's key file with --key"),
             _ => failure,
         }
     }

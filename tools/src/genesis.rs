@@ -1,7 +1,6 @@
-//! Keeps the verbs of the ceremony, in the order in which people take them: `organisation`, `new`, `sign`, `check`,
-//! `show`.
+//! The subcommands of the genesis ceremony, in the order of use: `organisation`, `new`, `sign`, `check`, `show`.
 //!
-//! Invariant: no verb takes a secret key that is not its caller's own. What the ceremony is, is in `quipu_genesis`.
+//! No subcommand needs another party's secret key. The ceremony itself is implemented in `quipu_genesis`.
 
 mod assemble;
 mod organisation;
@@ -22,15 +21,26 @@ use crate::passphrase;
 /// Build a signed genesis from the organisations' public files (the genesis ceremony).
 #[derive(Debug, Subcommand)]
 pub(crate) enum Genesis {
-    /// Write an organisation's public file, for the genesis or `organisation add`: administrator, members and nodes.
+    /// Write an organisation's public file.
+    ///
+    /// The file lists the organisation's administrator key, members and nodes, and contains no secrets. It is the input
+    /// to `quipu genesis new`, or to `quipu organisation add` on a running network.
     Organisation(organisation::Organisation),
-    /// Assemble the files of all organisations into a genesis, which each organisation then signs.
+    /// Assemble the organisations' public files into an unsigned genesis.
+    ///
+    /// Writes the genesis file and prints the network id. The same files, options and --time always give the same id.
+    /// Each organisation then reviews the genesis and signs it with `quipu genesis sign`.
     New(assemble::New),
-    /// Sign a genesis for an organisation, with its administrator's key.
+    /// Sign a genesis on behalf of an organisation.
+    ///
+    /// Adds the administrator's signature to the file, and prints which organisations have yet to sign. Review the file
+    /// with `quipu genesis show` first.
     Sign(Sign),
-    /// Report what is missing or wrong in a genesis. Exits with 3 unless it is complete.
+    /// Check that a genesis is valid and fully signed.
+    ///
+    /// Prints the network id if it is. Otherwise lists every error and missing signature, and exits with code 3.
     Check(Check),
-    /// Show the participants and rules of a genesis.
+    /// Show the organisations, nodes, members, namespaces and parameters of a genesis.
     Show(show::Show),
 }
 
@@ -80,7 +90,8 @@ impl Sign {
                 self.file.display(),
                 key.public()
             );
-            return Err(Failure::general("not_signed", text).hint("give the key of an organisation's administrator"));
+            return Err(Failure::general("not_signed", text)
+                .hint("pass the key file of an organisation's administrator with --key"));
         };
         ceremony::sign(&mut document, &organisation, &key)?;
         document.replace(&self.file)?;
@@ -122,7 +133,7 @@ impl Check {
         output.data(&json, lines.join("\n"))?;
         let count = findings.len();
         let text = format!(
-            "{}: {count} missing or wrong, the first: {}",
+            "{}: {count} problem(s) found; the first: {}",
             self.file.display(),
             findings_first(&lines)
         );
@@ -142,7 +153,7 @@ fn finding_json(finding: &Finding) -> Value {
     })
 }
 
-/// The network's id, where the definition is sound.
+/// The network id, or `None` if the genesis is invalid.
 fn network_id(document: &GenesisDocument) -> Option<String> {
     document.validate().ok().map(|genesis| genesis.network_id().to_string())
 }

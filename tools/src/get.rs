@@ -1,4 +1,4 @@
-//! Keeps `get`: the value of a key, now or as it was after a block, and with `--proof` what shows that it is true.
+//! `get`: reads the current or a historical value of a key, optionally with a proof.
 
 mod namespace;
 
@@ -43,7 +43,7 @@ pub(crate) struct Reading {
     /// The namespace to read from.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     pub(crate) namespace: Namespace,
-    /// The key or prefix is given in hex.
+    /// Interpret the key or prefix as hex instead of text.
     #[arg(long)]
     pub(crate) hex: bool,
     /// Consistency level of the read.
@@ -58,7 +58,7 @@ pub(crate) struct Reading {
 pub(crate) struct Get {
     /// The key to read.
     key: String,
-    /// Read the state as it was after the block at this height.
+    /// Read the state as it was after the block at this height (default: the latest state).
     #[arg(long, value_name = "HEIGHT")]
     at: Option<Height>,
     /// Print only the value's bytes, without a trailing newline.
@@ -101,7 +101,7 @@ impl Get {
                 shown::in_line(self.key.as_bytes())
             );
             return Err(Failure::new(Exit::NotFound, "not_found", text)
-                .hint("`quipu scan` lists the keys; `quipu history` tells whether it was deleted"));
+                .hint("`quipu scan` lists the keys; `quipu history` shows whether this one was deleted"));
         };
         if self.raw {
             output.bytes(&entry.value)?;
@@ -117,7 +117,7 @@ impl Get {
         Ok(())
     }
 
-    /// What a node says.
+    /// Reads the key without a proof. Returns its entry, if any, and the height of the state that was read.
     async fn read(&self, session: &Session, global: &Global, key: Vec<u8>) -> Result<(Option<Entry>, Height), Failure> {
         let call = Call::Get {
             namespace: self.reading.namespace.clone(),
@@ -134,10 +134,10 @@ impl Get {
     }
 }
 
-/// A height that is not there yet.
+/// Converts the node's rejection of an `--at` height that it has not executed into a "not found" error.
 fn not_yet(failure: &Failure) -> Failure {
     let message = failure.message.replace("the call is not valid: ", "");
-    Failure::new(Exit::NotFound, "not_found", message).hint("`quipu block show` tells the last executed height")
+    Failure::new(Exit::NotFound, "not_found", message).hint("`quipu block show` shows the last executed height")
 }
 
 /// An entry of the state as JSON.

@@ -29,7 +29,7 @@ pub(crate) struct History {
     /// Return only versions after this one. To continue a read, pass its `next` here and its `height` as --at.
     #[arg(long, value_name = "HEIGHT.POSITION", value_parser = read_version)]
     after: Option<Version>,
-    /// Return only versions up to the block at this height.
+    /// Return only versions up to the block at this height (default: the last executed block).
     #[arg(long, value_name = "HEIGHT")]
     at: Option<Height>,
     #[command(flatten)]

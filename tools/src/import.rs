@@ -1,7 +1,7 @@
-//! Keeps `import`: a copy of the chain, made of an export that is verified on the way.
+//! `import`: verifies an export and builds a copy of the chain from it.
 //!
-//! Invariants: the directory is filled only if nothing was wrong with the export; the result is a backup, so that
-//! whatever takes one takes it. Leaves making a node of it to `backup restore`.
+//! The directory is filled only if the export is valid. The result has the format of a backup, so every command that
+//! accepts a backup accepts it, and `backup restore` turns it into a node.
 
 use std::path::PathBuf;
 
@@ -30,7 +30,7 @@ pub(crate) struct Import {
 
 impl Import {
     pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
-        let failed = |error| Failure::file(&self.dir, "make", &error);
+        let failed = |error| Failure::file(&self.dir, "create", &error);
         let exists = || {
             let text = format!(
                 "{} exists and is not an empty directory; nothing was changed",
@@ -50,9 +50,9 @@ impl Import {
             export::import(export, genesis, staging.path(), self.against.options(), progress)
         });
         let report = report.map_err(|failure| match failure.code.as_ref() {
-            // What is replayed becomes the copy, so it lies there.
+            // The replayed state becomes the copy, so the scratch space is in the target directory.
             "scratch" if failure.hint != ENVIRONMENT_HINT => {
-                failure.hint("see that there is room where the copy is to be made")
+                failure.hint("check that the target directory's disk has enough free space")
             }
             _ => failure,
         })?;
@@ -60,7 +60,7 @@ impl Import {
             drop(staging);
             output.data(&report_json(&report), report_text(&report))?;
             return verdict(&report).map_err(|failure| Failure {
-                hint: "nothing was made; take an export from another organisation".to_owned(),
+                hint: "nothing was imported; get an export from another organisation".to_owned(),
                 ..failure
             });
         }
@@ -68,6 +68,6 @@ impl Import {
         let dir = self.dir.display();
         let json = with(report_json(&report), [("dir", json!(self.dir))]);
         let text = format!("imported      into {dir}\n{}", report_text(&report));
-        output.done(&json, text, format_args!("the copy {dir} was made"))
+        output.done(&json, text, format_args!("the copy {dir} was created"))
     }
 }

@@ -1,6 +1,6 @@
-//! Keeps `key generate` and `key show`: the identities of members and administrators.
+//! `key generate` and `key show`: key files of members and administrators.
 //!
-//! Invariant: a secret key is written once, for its owner alone, and never shown; `show` tells its public half.
+//! A secret key is written once, readable only by its owner, and never printed.
 
 use std::path::PathBuf;
 
@@ -16,9 +16,15 @@ use crate::passphrase;
 /// Generate and inspect keys.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Key {
-    /// Generate an Ed25519 key in a file that only you can read, and print its public key.
+    /// Generate an Ed25519 key and print its public key.
+    ///
+    /// Writes the private key to a new file that only you can read. Give the public key to an administrator to be added
+    /// as a member.
     Generate(Generate),
     /// Print the public key of a key file.
+    ///
+    /// The key is printed as 64 hex digits. For an encrypted file, the passphrase is taken from QUIPU_PASSPHRASE or
+    /// prompted for.
     Show(Show),
 }
 

@@ -1,4 +1,4 @@
-//! Keeps `member`: who may send transactions. Each verb asks for another membership; `change` carries it out.
+//! `member`: lists and changes the accounts that may send transactions. Each change is a membership change.
 
 mod file;
 
@@ -23,15 +23,25 @@ use crate::tx::records::ReadOptions;
 /// Manage members, the accounts that may send transactions: list, add, set roles, revoke, rotate keys.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Member {
-    /// List the members and their roles.
+    /// List the members with their organisations, roles and keys.
     List(List),
     /// Add a member, or all members in a file, allowing them to send transactions.
+    ///
+    /// A member can read every namespace, and can write to those whose grants match it (see `quipu namespace list`).
+    /// Needs the administrators' approval. Waits for the change to take effect, then prints it.
     Add(Add),
     /// Replace the roles of a member.
+    ///
+    /// Roles that are not listed are removed. Needs the administrators' approval.
     SetRoles(SetRoles),
     /// Revoke members, so that they can no longer send transactions.
+    ///
+    /// Their earlier transactions and data stay in the ledger. Needs the administrators' approval.
     Revoke(Revoke),
-    /// Change the key of a member.
+    /// Replace the key of a member.
+    ///
+    /// The member keeps its name, organisation and roles, and its old key stops working. Needs the administrators'
+    /// approval.
     Rotate(Rotate),
 }
 
@@ -181,7 +191,7 @@ impl Add {
 
     fn organisation(&self, membership: &Membership, approvers: &Approvers) -> Result<String, Failure> {
         let organisation = self.organisation.clone().or_else(|| approvers.organisation(membership));
-        organisation.ok_or_else(|| Failure::usage("say who answers for it with --organisation"))
+        organisation.ok_or_else(|| Failure::usage("specify the member's organisation with --organisation"))
     }
 }
 

@@ -22,11 +22,17 @@ use crate::{member, organisation};
 pub(crate) enum Namespace {
     /// List the namespaces and who may write to each.
     List(List),
-    /// Add a namespace. Every member can read it.
+    /// Add a namespace.
+    ///
+    /// Every member can read it, and --writers says who may write to it. Needs the administrators' approval.
     Add(Definition),
-    /// Replace the list of those who may write to a namespace.
+    /// Replace the write permissions of a namespace.
+    ///
+    /// Grants that are not listed in --writers are removed. Needs the administrators' approval.
     SetWriters(Definition),
-    /// Remove a namespace, so that transactions can no longer use it. Its data is not deleted.
+    /// Remove a namespace, so that transactions can no longer use it.
+    ///
+    /// Its data is not deleted and stays readable. Needs the administrators' approval.
     Remove(Remove),
 }
 

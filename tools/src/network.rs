@@ -1,7 +1,7 @@
-//! Keeps `network`: development networks of real `quipu-node` processes on this machine.
+//! `network`: development networks of `quipu-node` processes on this machine.
 //!
-//! Invariants: keys and genesis come from the steps of the ceremony; a process is signalled only after it was shown to
-//! be the very one that was started; nothing that a network has written is ever deleted by these verbs.
+//! Keys and genesis are created with the same steps as in the genesis ceremony. A process is signalled only after
+//! verifying that it is the one that was started. These subcommands never delete the data of a network that has run.
 
 mod create;
 mod place;
@@ -20,23 +20,37 @@ use crate::failure::{Exit, Failure};
 use crate::output::Output;
 use place::{Member, Place};
 
-/// How long a node may take to stop before it is killed (`down`) or given up (`stop`).
+/// How long a node may take to stop before `down` kills it or `stop` reports an error.
 const STOP_WAIT: Duration = Duration::from_secs(15);
-/// How long a node may take until it answers, or a network until it has a leader, unless the user says otherwise.
+/// Default timeout for a node to respond, or for a network to elect a leader.
 const START_WAIT: Duration = Duration::from_secs(60);
 
 /// Run development networks of real nodes on this machine.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Network {
-    /// Create a network in a directory, or start the existing one, and wait until it has a leader.
+    /// Create or restart a development network, and wait until it has a leader.
+    ///
+    /// If the directory has no network yet, creates a genesis, a directory per node, and the keys client.key and
+    /// administrator.key. Then starts the nodes that are not running and prints their status. Runs until Ctrl-C unless
+    /// --detach is given. Needs the quipu-node program: at QUIPU_NODE_BIN, next to quipu, or on the PATH.
     Up(up::Up),
-    /// Show the status of each node. Also accepts the genesis file of any network.
+    /// Show the status of each node.
+    ///
+    /// Prints each node's role, term, addresses, and its stored, executed and certified heights. Also works for any
+    /// other network: pass its genesis file with --network and a member's key with --key.
     Status(Status),
-    /// Stop one node.
+    /// Stop one node of a development network.
+    ///
+    /// Waits for the process to exit, then prints the network's status. The node's data is kept.
     Stop(Stop),
-    /// Start one node.
+    /// Start a stopped node of a development network.
+    ///
+    /// Waits until the node responds and, if there is a leader, has caught up. Then prints the network's status.
     Start(Start),
-    /// Stop all nodes. Their data is kept, and `network up` starts them again.
+    /// Stop all nodes of a development network.
+    ///
+    /// A node that has not stopped after 15 seconds is killed. The data is kept, and `quipu network up` starts the
+    /// nodes again.
     Down(Down),
 }
 
@@ -109,7 +123,7 @@ impl Network {
 }
 
 impl Dir {
-    /// The options with `--dir` as the network, where it is given.
+    /// Returns the global options with `--dir`, if given, as the network.
     fn over(&self, global: &Global) -> Global {
         Global {
             network: self.dir.clone().or_else(|| global.network.clone()),
@@ -128,12 +142,12 @@ impl Dir {
     }
 }
 
-/// Stops one node and waits until it is gone.
+/// Stops one node and waits for its process to exit.
 fn stop(place: &Place, member: &Member, kill: bool) -> Result<(), Failure> {
     let _lock = place.lock()?;
     let Some(process) = member.process()? else {
         let text = format!("{} is not running", member.name);
-        return Err(Failure::general("not_running", text).hint("`quipu network status` shows what runs"));
+        return Err(Failure::general("not_running", text).hint("`quipu network status` shows which nodes are running"));
     };
     process.signal(kill)?;
     if process.ends_within(STOP_WAIT) {
@@ -145,16 +159,16 @@ fn stop(place: &Place, member: &Member, kill: bool) -> Result<(), Failure> {
         process.pid()
     );
     Err(Failure::new(Exit::Unavailable, "still_running", text)
-        .hint(format!("look into {}, or add --kill", member.log().display())))
+        .hint(format!("see {}, or add --kill", member.log().display())))
 }
 
-/// Starts one node and waits until it takes part again: where there is a leader, until it has executed what was
-/// committed when it first answered.
+/// Starts one node and waits until it responds. If there is a leader, also waits until the node has executed everything
+/// that was committed when it first responded.
 fn start(place: &Place, member: &Member, global: &Global) -> Result<(), Failure> {
     let lock = place.lock()?;
     if let Some(process) = member.process()? {
-        let text = format!("{} runs already, as process {}", member.name, process.pid());
-        return Err(Failure::general("running", text).hint("`quipu network status` shows what runs"));
+        let text = format!("{} is already running as process {}", member.name, process.pid());
+        return Err(Failure::general("running", text).hint("`quipu network status` shows which nodes are running"));
     }
     let program = process::program()?;
     let mut child = member.start(&program)?;
@@ -166,7 +180,7 @@ fn start(place: &Place, member: &Member, global: &Global) -> Result<(), Failure>
     })
 }
 
-/// Stops all nodes at once.
+/// Stops all nodes concurrently, and kills those that do not stop in time.
 fn down(place: &Place, output: Output) -> Result<(), Failure> {
     let _lock = place.lock()?;
     let mut running = Vec::new();
@@ -181,17 +195,18 @@ fn down(place: &Place, output: Output) -> Result<(), Failure> {
             continue;
         }
         output.note(format_args!(
-            "{} has not stopped after {STOP_WAIT:?}; it is killed",
+            "{} has not stopped after {STOP_WAIT:?}; killing it",
             member.name
         ));
         process.signal(true)?;
         if !process.ends_within(STOP_WAIT) {
             let text = format!(
-                "{} (process {}) does not even end when killed",
+                "{} (process {}) is still running after SIGKILL",
                 member.name,
                 process.pid()
             );
-            return Err(Failure::general("still_running", text).hint("see what the system says about it"));
+            return Err(Failure::general("still_running", text)
+                .hint("check the state of the process with `ps`, and the kernel log"));
         }
     }
     Ok(())

@@ -1,6 +1,4 @@
-//! Keeps a file that is checked against a genesis, without any network.
-//!
-//! Invariant: of a file that is too long to be what it should, no more is read than shows that.
+//! Arguments for verifying a file against a genesis, without a network connection.
 
 use std::fs::File;
 use std::io::Read;
@@ -23,7 +21,8 @@ pub(crate) struct Offline {
 }
 
 impl Offline {
-    /// The bytes of the file, `cap` and one at most, and block 0.
+    /// Returns the file's bytes and the genesis block. Reads at most `cap + 1` bytes, which is enough to detect an
+    /// oversized file.
     pub(crate) fn read(&self, cap: usize) -> Result<(Vec<u8>, Block), Failure> {
         let genesis = read_genesis(&self.genesis)?.block();
         let most = u64::try_from(cap).unwrap_or(u64::MAX).saturating_add(1);
@@ -33,7 +32,7 @@ impl Offline {
         Ok((bytes, genesis))
     }
 
-    /// The file, as messages name it.
+    /// The file's name for messages.
     pub(crate) fn name(&self) -> String {
         self.file.display().to_string()
     }

@@ -20,11 +20,20 @@ use crate::{node, passphrase};
 pub(crate) enum Organisation {
     /// List the organisations with their administrator keys, members and nodes.
     List(List),
-    /// Admit an organisation with its members and nodes. The nodes join as learners.
+    /// Add an organisation with its members and nodes.
+    ///
+    /// The nodes join as learners; make them voters with `quipu node promote`. Needs the approval of the existing
+    /// organisations' administrators.
     Add(Add),
-    /// Remove an organisation with its members, its nodes and the grants that name it or its members.
+    /// Remove an organisation with its members and nodes.
+    ///
+    /// Also removes the namespace grants to the organisation and its members. Their data stays in the ledger. Needs the
+    /// administrators' approval.
     Remove(Remove),
-    /// Replace an organisation's administrator key. The old key does not have to approve.
+    /// Replace an organisation's administrator key.
+    ///
+    /// Needs the usual number of approvals, but the old key does not have to be among them, so the other organisations
+    /// can replace a lost key.
     Rotate(Rotate),
 }
 
@@ -68,7 +77,7 @@ pub(crate) struct Rotate {
 /// Changes `approvals` together with the number of organisations.
 #[derive(Args, Debug)]
 struct Threshold {
-    /// How many organisations must approve later changes (default: as many as now).
+    /// Number of organisations that must approve later changes (default: unchanged).
     #[arg(long, value_name = "N")]
     approvals: Option<u32>,
 }
@@ -116,7 +125,8 @@ impl Add {
         let voters: Vec<&str> = voters.map(|(node, _)| node.name.as_str()).collect();
         if !voters.is_empty() {
             output.note(format_args!(
-                "new nodes join as learners; once they run, make them voters with `quipu node promote {}`",
+                "new nodes join as learners; once they are running, make them voters with `quipu node \
+                     promote {}`",
                 voters.join(" ")
             ));
         }

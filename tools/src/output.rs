@@ -1,8 +1,8 @@
-//! Keeps the one way out: data on standard output, as text or as one JSON object; all else on standard error.
+//! All output of the command line: data goes to standard output as text or JSON, and everything else to standard error.
 //!
-//! Invariants: nothing else of this crate writes to either; in JSON, heights, terms, counts and positions are strings,
-//! measurements (seconds, rates, latencies) and process ids are numbers; hex has no 0x. Nothing is written after the
-//! reader has gone, and nothing panics then.
+//! No other module writes to either stream. In JSON, heights, terms, counts and positions are strings, while
+//! measurements (seconds, rates, latencies) and process ids are numbers. Hex has no `0x` prefix. A closed pipe never
+//! causes a panic.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
@@ -23,7 +23,7 @@ pub(crate) enum Format {
     Json,
 }
 
-/// Where everything goes that a verb has to say.
+/// Writes a subcommand's output in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
     format: Format,
@@ -38,13 +38,13 @@ impl Output {
         self.format == Format::Json
     }
 
-    /// Whether a person is likely to watch standard error.
+    /// Whether to draw progress bars: the format is text and standard error is a terminal.
     pub(crate) fn is_watched(self) -> bool {
         !self.is_json() && io::stderr().is_terminal()
     }
 
-    /// Writes data: `json` as one object on one line, or the text. Where the reader has gone, the verb goes on: its
-    /// exit code must still say what it has found.
+    /// Writes the result: `json` on one line, or `text`. A closed pipe is ignored, so that the exit code still reports
+    /// the subcommand's result.
     pub(crate) fn data(self, json: &Value, text: impl Display) -> Result<(), Failure> {
         let written = if self.is_json() {
             self.line(json)
@@ -57,7 +57,8 @@ impl Output {
         }
     }
 
-    /// The same for what a verb has `done`, which is told on standard error where the data cannot be written.
+    /// Like [`Self::data`], for a subcommand with side effects. If the write fails, the error starts with `done`, so
+    /// that the user knows that the work succeeded.
     pub(crate) fn done(self, json: &Value, text: impl Display, done: impl Display) -> Result<(), Failure> {
         self.data(json, text).map_err(|failure| Failure {
             message: format!("{done}, but {}", failure.message),
@@ -73,7 +74,7 @@ impl Output {
             .map_err(|error| unwritten(&error))
     }
 
-    /// Writes data as they are.
+    /// Writes raw bytes to standard output.
     pub(crate) fn bytes(self, bytes: &[u8]) -> Result<(), Failure> {
         let mut out = io::stdout().lock();
         out.write_all(bytes)
@@ -81,24 +82,24 @@ impl Output {
             .map_err(|error| unwritten(&error))
     }
 
-    /// Tells a person something beside the data. Programs are not disturbed.
+    /// Writes a note to standard error. Does nothing in JSON mode.
     pub(crate) fn note(self, note: impl Display) {
         if !self.is_json() {
-            // Nobody to be told is no reason to stop the work.
+            // A failure to write a note must not stop the command.
             let _ = writeln!(io::stderr().lock(), "{note}");
         }
     }
 
-    /// The exit code of a command line whose error has been written already.
+    /// The exit code for a usage error that has already been printed.
     pub(crate) fn usage_exit(self) -> ExitCode {
         ExitCode::from(code_of(Exit::Usage))
     }
 
-    /// Tells why the verb failed; answers the exit code.
+    /// Prints the error to standard error and returns its exit code.
     pub(crate) fn failed(self, failure: &Failure) -> ExitCode {
         if failure.exit != Exit::Quiet {
             let mut err = io::stderr().lock();
-            // Nobody to be told: the exit code says it still.
+            // If this write fails, the exit code still reports the error.
             let _ = if self.is_json() {
                 writeln!(err, "{}", error_object(failure))
             } else if failure.hint.is_empty() {
@@ -111,15 +112,15 @@ impl Output {
     }
 }
 
-/// Why standard output could not be written. A closed pipe ends the program in peace.
+/// The error for a failed write to standard output. A closed pipe ends the program silently with exit code 0.
 pub(crate) fn unwritten(error: &io::Error) -> Failure {
     match error.kind() {
-        io::ErrorKind::BrokenPipe => Failure::new(Exit::Quiet, "closed", "the reader of the output has gone"),
+        io::ErrorKind::BrokenPipe => Failure::new(Exit::Quiet, "closed", "the output pipe was closed"),
         _ => Failure::general("io", format!("standard output cannot be written: {error}")),
     }
 }
 
-/// The number of an exit.
+/// The numeric exit code.
 const fn code_of(exit: Exit) -> u8 {
     match exit {
         Exit::Quiet => 0,

@@ -16,9 +16,12 @@ use crate::value::read_duration;
 /// Show and set the network's parameters, such as the number of approvals that a change needs.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Parameter {
-    /// List the parameters with their values and the values that they can be set to.
+    /// List the parameters with their current values and allowed ranges.
     List(List),
-    /// Set a parameter. Refuses a value that could not be undone, and approvals that could never be met.
+    /// Set a parameter.
+    ///
+    /// This is a membership change and needs the administrators' approval. Rejects a value that could not be undone,
+    /// and a number of approvals that could never be reached.
     Set(Set),
 }
 
@@ -30,7 +33,7 @@ pub(crate) struct List {
 
 #[derive(Args, Debug)]
 pub(crate) struct Set {
-    /// The parameter.
+    /// The parameter to set.
     #[arg(value_enum)]
     name: Name,
     /// Its new value: a number for approvals, a time such as 30s, 10min or 2h for max_lifetime.

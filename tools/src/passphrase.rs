@@ -1,7 +1,7 @@
-//! Keeps how secret keys are opened: plain files at once, encrypted ones with a passphrase from `QUIPU_PASSPHRASE` or
-//! from the person at the terminal.
+//! Loading of key files. The passphrase of an encrypted key comes from `QUIPU_PASSPHRASE` or a terminal prompt.
 //!
-//! Invariant: a passphrase is never an argument (others can read those), never in a message, and wiped after use.
+//! This passphrase is never a command-line argument, because other users can read those. It never appears in a message,
+//! and is zeroed after use.
 
 use std::io::{IsTerminal, stdin};
 use std::path::Path;
@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use crate::failure::Failure;
 
-/// Where a passphrase may stand.
+/// The environment variable that holds the passphrase.
 const VARIABLE: &str = "QUIPU_PASSPHRASE";
 
 /// Reads the secret key in `path`.
@@ -43,7 +43,7 @@ pub(crate) fn public_key(text: &str) -> Result<PublicKey, Failure> {
     }
 }
 
-/// A passphrase for a new key: from the environment, or asked for twice.
+/// Gets the passphrase for a new key: from the environment, or by prompting twice.
 pub(crate) fn choose() -> Result<Zeroizing<String>, Failure> {
     if let Some(passphrase) = from_environment()? {
         return Ok(passphrase);
@@ -51,11 +51,11 @@ pub(crate) fn choose() -> Result<Zeroizing<String>, Failure> {
     if !stdin().is_terminal() {
         return Err(
             Failure::general("passphrase", "there is no terminal to ask for a passphrase")
-                .hint("set QUIPU_PASSPHRASE, or leave --encrypt away"),
+                .hint("set QUIPU_PASSPHRASE, or omit --encrypt"),
         );
     }
     let first = ask("New passphrase: ")?;
-    if first != ask("The same again: ")? {
+    if first != ask("Repeat the passphrase: ")? {
         return Err(Failure::general("passphrase", "the two passphrases differ").hint("try again"));
     }
     Ok(first)
@@ -74,5 +74,5 @@ fn from_environment() -> Result<Option<Zeroizing<String>>, Failure> {
 fn ask(prompt: &str) -> Result<Zeroizing<String>, Failure> {
     rpassword::prompt_password(prompt)
         .map(Zeroizing::new)
-        .map_err(|error| Failure::general("passphrase", format!("no passphrase was read: {error}")))
+        .map_err(|error| Failure::general("passphrase", format!("cannot read the passphrase: {error}")))
 }

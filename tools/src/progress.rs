@@ -1,28 +1,26 @@
-//! Keeps progress bars: on a terminal only, on standard error, gone when the work is done.
-//!
-//! Invariant: where nobody watches, nothing is drawn and nothing is counted.
+//! Progress bars on standard error. They are drawn only on a terminal, and cleared when dropped.
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::output::Output;
 
-/// A bar, or nothing.
+/// A progress bar. Does nothing if standard error is not a terminal or the output is JSON.
 pub(crate) struct Progress(Option<ProgressBar>);
 
 impl Progress {
-    /// For work of `total` steps.
+    /// Creates a bar for `total` steps, labelled `what`.
     pub(crate) fn new(output: Output, what: &'static str, total: u64) -> Self {
         let shape = "{msg:>12} [{bar:32}] {human_pos}/{human_len} {per_sec} {eta}";
         Self::with(
             output,
             what,
-            // Of no steps all would be done.
+            // A bar of length zero would be drawn as complete.
             ProgressBar::with_draw_target(Some(total.max(1)), ProgressDrawTarget::hidden()),
             shape,
         )
     }
 
-    /// For work of unknown length.
+    /// Creates a spinner for work of unknown length.
     pub(crate) fn spinner(output: Output, what: &'static str) -> Self {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
         Self::with(output, what, bar, "{msg:>12} {spinner} {elapsed}")

@@ -1,7 +1,7 @@
-//! Keeps state proofs: how `get` and `scan` get one, and `proof verify`, which checks one without any network.
+//! State proofs: fetching one for `get` and `scan`, and verifying one offline with `proof verify`.
 //!
-//! Invariants: what a node sends counts only once it was verified here, and answers what was asked; nothing is shown
-//! that was not proven. Leaves reads that are not proven to the verbs.
+//! A node's response is used only after it has been verified locally and found to match the query. Only proven data is
+//! printed.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -27,7 +27,10 @@ use crate::value::{bytes_json, read_block_name, read_duration, with};
 /// Verify state proofs, which prove a key's value or its absence to third parties.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Proof {
-    /// Verify a proof using only the genesis, and show what it proves and who signed it. Exits with 3 if it is invalid.
+    /// Verify a state proof offline.
+    ///
+    /// Checks a file written by `quipu get` or `quipu scan` with --proof --out, using only the genesis. Prints the
+    /// proven keys and values, their height, and who signed the proof. Exits with code 3 if it is invalid.
     Verify(Verify),
 }
 
@@ -53,12 +56,12 @@ pub(crate) struct Proving {
     #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name, requires = "proof")]
     trust: Option<(Height, Hash)>,
     /// Require a state certified at most this long ago, by this machine's clock, so that a node cannot hide later
-    /// changes. A quiet network is asked for a fresh block.
+    /// changes (default: no limit). An idle network is asked for a fresh block.
     #[arg(long, value_name = "TIME", value_parser = read_duration, requires = "proof")]
     pub(crate) max_age: Option<Duration>,
 }
 
-/// An answer that is proven, and what is told of it beside.
+/// The verified result of a read, with details of its proof.
 pub(crate) struct Proven {
     pub(crate) state: ProvenState,
     /// Where the proof was written.
@@ -90,7 +93,8 @@ impl Verify {
 }
 
 impl Proving {
-    /// Asks for the answer to `question` as it was after the block at `at`, or as it is now, until it can be proven.
+    /// Fetches and verifies a proof for `question` at height `at`, or for the latest state. Waits for a certificate if
+    /// necessary.
     pub(crate) async fn ask(
         &self,
         (session, global, reading): (&Session, &Global, &Reading),
@@ -113,13 +117,13 @@ impl Proving {
             Answer::NotFound { height } => Err(not_yet(&what, height)),
             other => Err(unexpected(&other)),
         };
-        // A fresh block does not make the state at a fixed height any younger.
+        // A fresh block does not make the state at a fixed height any more recent.
         let max_age = self.max_age.filter(|_| at.is_none());
         let (state, bytes) = certified::fetch_fresh(session, max_age, wait, fetch)
             .await?
-            .map_err(|fault| refused("what the node sent", "proof", &fault))?;
+            .map_err(|fault| refused("the node's response", "proof", &fault))?;
         if state.question != *question || at.is_some_and(|at| at != state.height) {
-            return Err(odd(&format!("that proves something else: {state}")));
+            return Err(odd(&format!("it proves a different query: {state}")));
         }
         if let Some(path) = &self.out {
             std::fs::write(path, &bytes).map_err(|error| Failure::file(path, "write", &error))?;
@@ -132,20 +136,20 @@ impl Proving {
     }
 
     fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<Verdict<(ProvenState, Vec<u8>)>, Failure> {
-        let proof = StateProof::decode(&bytes).map_err(|error| odd(&format!("that is no state proof: {error}")))?;
+        let proof = StateProof::decode(&bytes).map_err(|error| odd(&format!("it is not a state proof: {error}")))?;
         let verdict = proof.verify(&session.genesis.block(), &certified::demands(self.trust, self.max_age));
         Ok(verdict.map(|state| (state, bytes)))
     }
 }
 
-/// For whoever asks for the state after a block that is not there yet.
+/// The error for a read at a height that has not been executed yet.
 pub(crate) fn not_yet(what: &str, last: Height) -> Failure {
-    let text = format!("{what} is not executed yet, the last one is {last}");
-    Failure::new(Exit::NotFound, "not_found", text).hint("`quipu block show` tells the last executed height")
+    let text = format!("{what} is not executed yet; the last executed block is {last}");
+    Failure::new(Exit::NotFound, "not_found", text).hint("`quipu block show` shows the last executed height")
 }
 
 impl Proven {
-    /// For the object of a read: by what it is proven.
+    /// The `proof` field in the JSON output of a read.
     pub(crate) fn json(&self) -> Value {
         let height = json!({"height": self.state.height.to_string(), "bytes": self.bytes.to_string()});
         let file = self.file.as_ref().map(|file| file.display().to_string());
@@ -155,7 +159,7 @@ impl Proven {
         )
     }
 
-    /// For people, beside the data.
+    /// The note on standard error that says what was proven.
     pub(crate) fn note(&self) -> String {
         let written = self
             .file
@@ -166,7 +170,7 @@ impl Proven {
 }
 
 fn odd(text: &str) -> Failure {
-    Failure::general("protocol", format!("the node sent something, but {text}")).hint("ask another node")
+    Failure::general("protocol", format!("the node sent an invalid response: {text}")).hint("ask another node")
 }
 
 fn state_json(proven: &ProvenState) -> Value {

@@ -1,6 +1,4 @@
-//! Keeps `receipt`: what a receipt proves, in words and in JSON, whoever made it.
-//!
-//! Invariant: nothing of a receipt is shown that was not proven. Leaves getting one and reading one to the verbs.
+//! The `receipt` subcommands, and the text and JSON forms of a verified receipt. Only proven data is printed.
 
 mod get;
 mod verify;
@@ -24,9 +22,16 @@ use crate::value::{bytes_json, with};
 #[derive(Debug, Subcommand)]
 pub(crate) enum Receipt {
     /// Fetch the receipt of a transaction and write it to a file.
+    ///
+    /// A receipt proves that the transaction was executed, and with what outcome, to anyone who has the genesis. Waits
+    /// until a majority of the voters has certified the result, verifies the receipt, and prints what it proves. Exits
+    /// with code 4 if the transaction is not in the chain.
     Get(get::Get),
-    /// Verify a receipt using only the genesis, and show what it proves and who signed it. Exits with 3 if it is
-    /// invalid.
+    /// Verify a receipt offline.
+    ///
+    /// Needs only the genesis. Prints the transaction, its outcome and who signed the receipt, and exits with code 3 if
+    /// the receipt is invalid. A failed transaction also has a valid receipt: to require that it took effect, pass
+    /// --applied.
     Verify(verify::Verify),
 }
 

@@ -1,7 +1,6 @@
-//! Keeps `request`: what several administrators ask for, and sign each at a machine of its own: a change of membership,
-//! or a recovery.
+//! `request`: membership change and recovery requests that administrators sign on separate machines.
 //!
-//! Invariant: signing and showing need no network; what is signed is what is shown.
+//! Showing and signing work offline. The description that is shown is derived from the data that is signed.
 
 use std::path::{Path, PathBuf};
 
@@ -21,11 +20,18 @@ use crate::value::time_text;
 /// Show, sign and send membership change or recovery requests, which administrators pass to each other as files.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Request {
-    /// Show what a request changes and who has approved it. Needs no network.
+    /// Show what a request changes and who has approved it.
+    ///
+    /// Also prints its expiry, the number of approvals needed, and warnings about its consequences. Works offline.
     Show(Show),
-    /// Add an administrator's approval to a request. Needs no network.
+    /// Add an administrator's approval to a request.
+    ///
+    /// Updates the file in place and prints the request. Review it with `quipu request show` first. Works offline.
     Sign(Sign),
-    /// Send a request that enough administrators have approved, and wait until it takes effect.
+    /// Send an approved request and wait until it takes effect.
+    ///
+    /// Fails if the request has too few approvals or has expired, or if the membership has changed since it was
+    /// written. A recovery request is not sent: pass it to `quipu-node recover` on the surviving node.
     Send(Send),
 }
 
@@ -81,9 +87,9 @@ impl Sign {
 impl Send {
     fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         if is_recovery(&self.file) {
-            let text = "a recovery is carried out by the node that survived, not by the network";
+            let text = "a recovery request cannot be sent to the network; the surviving node executes it";
             return Err(Failure::usage(text).hint(format!(
-                "there: `quipu-node recover --dir DIR --signed {}`",
+                "on that node, run `quipu-node recover --dir DIR --signed {}`",
                 self.file.display()
             )));
         }

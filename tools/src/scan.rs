@@ -30,10 +30,10 @@ pub(crate) struct Scan {
     /// Maximum number of keys to return; at most 1000 with a proof.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Return only keys that sort before this one, also with --reverse. In hex with --hex.
+    /// Return only keys that sort before this one, also with --reverse. Interpreted as hex if --hex is given.
     #[arg(long, value_name = "KEY")]
     end: Option<String>,
-    /// List the keys in descending order. Not with --proof.
+    /// List the keys in descending order. Cannot be combined with --proof.
     #[arg(long)]
     reverse: bool,
     /// Return only keys after this one (with --reverse: before it). To continue a scan, pass its `next` here and its
@@ -46,7 +46,7 @@ pub(crate) struct Scan {
     /// Cancel an earlier --max-age. Later pages of a scan prove the height of the first, not the latest state.
     #[arg(long, overrides_with = "max_age")]
     no_max_age: bool,
-    /// Read the state as it was after the block at this height.
+    /// Read the state as it was after the block at this height (default: the latest state).
     #[arg(long, value_name = "HEIGHT")]
     at: Option<Height>,
     #[command(flatten)]
@@ -55,10 +55,10 @@ pub(crate) struct Scan {
     reading: Reading,
 }
 
-/// What there is.
+/// One page of a scan.
 struct Found {
     entries: Vec<Entry>,
-    /// Where to go on, if there is more.
+    /// The key after which the next page starts, if there are more keys.
     next: Option<Vec<u8>>,
     height: Height,
     proven: Option<Proven>,
@@ -105,7 +105,8 @@ impl Scan {
         Ok(())
     }
 
-    /// A proof covers consecutive keys in ascending order, and only its prefix and its limit end it.
+    /// Rejects options that a proof cannot honour: it covers consecutive keys in ascending order, bounded only by the
+    /// prefix and the limit.
     fn check_provable(&self) -> Result<(), Failure> {
         if self.proving.proof && self.reverse {
             return Err(
@@ -190,7 +191,7 @@ impl Scan {
     }
 }
 
-/// The options of a paged read, from those of the command line.
+/// Builds the options of a paged read from the command line.
 pub(crate) fn read_options<C>(reading: &Reading, after: Option<C>, at: Option<Height>, limit: u32) -> ReadOptions<C> {
     let mut options = ReadOptions::default();
     options.after = after;

@@ -1,6 +1,7 @@
-//! Keeps how recoveries are told wherever the reach of a certificate is: below one, its signers prove nothing.
+//! Listing of the forced recoveries in a chain. They are shown next to certified heights, because a certificate from
+//! after a recovery does not prove that the earlier voters agreed.
 //!
-//! Invariant: a chain that was never recovered is shown without a word more.
+//! The text output of a chain without recoveries has no additional line.
 
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use serde_json::{Value, json};
 use crate::failure::Failure;
 use crate::value::time_text;
 
-/// The recoveries in the chain up to the membership block at `height`, the first one first: goes back from one
-/// membership block to the other.
+/// Returns the recoveries up to the membership block at `height`, oldest first, by following the membership blocks
+/// backwards.
 pub(crate) async fn up_to(client: &Client, height: Height, wait: Duration) -> Result<Vec<Recovered>, Failure> {
     let mut found = Vec::new();
     let mut next = Some(height);
@@ -25,7 +26,7 @@ pub(crate) async fn up_to(client: &Client, height: Height, wait: Duration) -> Re
             break;
         };
         found.extend(Recovered::of(&block));
-        // Whatever the node says, this ends.
+        // Heights must decrease, so that a faulty node cannot cause an endless loop.
         next = before(&block).filter(|before| *before < height);
     }
     found.reverse();
@@ -52,14 +53,14 @@ pub(crate) fn to_json(recoveries: &[Recovered]) -> Value {
     recoveries.iter().map(recovery).collect()
 }
 
-/// A line for each, to follow on others; empty without one.
+/// One line per recovery, each starting with a line break.
 pub(crate) fn lines(recoveries: &[Recovered]) -> String {
     let line = |one: &Recovered| {
         let last = one.height.previous().unwrap_or_default();
         format!(
-            "\nrecovered     in block {}, {}: the quorum was lost, and {} went on alone from block {last}, as {} \
-             decided. Only up to block {} had a majority signed the chain; what else was committed above block {last} \
-             is lost",
+            "\nrecovered     in block {}, {}: the quorum was lost, and {} continued alone from block \
+                 {last}, approved by {}. A majority had signed the chain only up to block {}; anything else \
+                 committed above block {last} is lost",
             one.height,
             time_text(one.time),
             one.survivor,

@@ -1,7 +1,7 @@
-//! Keeps what a verb needs to speak to a network: its genesis, the key to speak with, and a client that knows the way.
+//! A subcommand's connection to a network: the genesis, the key to authenticate with, and a client.
 //!
-//! Invariants: the genesis is complete and signed before anything is sent; every answer that means "not now" has become
-//! a [`Failure`] with its exit code. Leaves what the answers say to the verbs.
+//! The genesis is checked to be valid and fully signed before anything is sent. [`Session::call`] converts
+//! "unavailable" and "busy" responses into a [`CliError`], and leaves all other responses to the subcommand.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -22,48 +22,48 @@ use crate::passphrase;
 
 /// The genesis in a network's directory.
 pub(crate) const GENESIS_FILE: &str = "genesis.toml";
-/// The key in a development network's directory that may write.
+/// The member key in a development network's directory.
 pub(crate) const CLIENT_KEY_FILE: &str = "client.key";
-/// The key in a development network's directory that its one organisation is administered with.
+/// The administrator key of a development network's only organisation.
 pub(crate) const ADMINISTRATOR_KEY_FILE: &str = "administrator.key";
-/// How long reads wait, unless the user says otherwise.
+/// Default timeout of a read.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long one transaction waits.
+/// Default timeout of a single transaction or a membership change.
 pub(crate) const SUBMIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long each of many transactions waits.
+/// Default timeout of each transaction in a bulk submission.
 pub(crate) const BULK_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A network, and who speaks to it.
+/// A client for one network, with its genesis and the user's key.
 pub(crate) struct Session {
     pub(crate) genesis: Genesis,
     pub(crate) key: SecretKey,
     pub(crate) client: Client,
-    /// `--timeout`.
+    /// The value of `--timeout`, if given.
     pub(crate) timeout: Option<Duration>,
     contacts: Vec<Contact>,
 }
 
 impl Session {
-    /// Takes the network and the identity that the command line names.
+    /// Opens a session with the network and key given on the command line.
     pub(crate) fn open(global: &Global, identity: &Identity) -> Result<Self, Failure> {
         Self::open_as(global, identity, CLIENT_KEY_FILE)
     }
 
-    /// The same; in a development network `own_key` speaks where no other key is given.
+    /// Like [`Self::open`], but in a development network the default key file is `own_key`.
     pub(crate) fn open_as(global: &Global, identity: &Identity, own_key: &str) -> Result<Self, Failure> {
         let genesis = genesis_of(global)?;
         let key = key_of(global, identity, own_key)?.ok_or_else(no_key)?;
         Self::with(global, genesis, key)
     }
 
-    /// The same; where neither the command line nor the network has a key, `other` speaks.
+    /// Like [`Self::open`], but uses `other` if no key was given and the network has no default key.
     pub(crate) fn open_or(global: &Global, identity: &Identity, other: Option<&SecretKey>) -> Result<Self, Failure> {
         let genesis = genesis_of(global)?;
         let key = key_of(global, identity, CLIENT_KEY_FILE)?.or_else(|| other.cloned());
         Self::with(global, genesis, key.ok_or_else(no_key)?)
     }
 
-    /// Speaks with this key to the network that the command line names.
+    /// Opens a session with `key` to the network given on the command line.
     pub(crate) fn of(global: &Global, key: SecretKey) -> Result<Self, Failure> {
         Self::with(global, genesis_of(global)?, key)
     }
@@ -84,32 +84,33 @@ impl Session {
         })
     }
 
-    /// Fails where this network can never prove anything to outsiders.
+    /// Fails if the network has certificates disabled, so that it cannot produce receipts or proofs.
     pub(crate) fn expect_certificates(&self) -> Result<(), Failure> {
         if self.genesis.membership().parameters.certificates {
             return Ok(());
         }
-        let text = "this network makes no certificates: its genesis has them switched off";
+        let text = "this network has no certificates: they are disabled in its genesis";
         Err(Failure::usage(text))
     }
 
-    /// Fails where this network can prove nothing of its state.
+    /// Fails if the network cannot produce state proofs.
     pub(crate) fn expect_state_proofs(&self) -> Result<(), Failure> {
         self.expect_certificates()?;
         if self.genesis.membership().parameters.state_proofs {
             return Ok(());
         }
-        let text = "this network proves nothing of its state: its genesis has state proofs switched off";
+        let text = "this network has no state proofs: they are disabled in its genesis";
         Err(Failure::usage(text))
     }
 
-    /// Another client with the same identity, to the nodes of `membership`.
+    /// Creates another client with the same key, for the nodes of `membership`.
     pub(crate) fn towards(&self, membership: &Membership) -> Result<Client, Failure> {
         let network = known_network(self.genesis.block(), &self.contacts).starting_with(&membership.nodes);
         Ok(Client::for_network(network, &self.key, ClientSettings::default())?)
     }
 
-    /// Another client with the same identity, and connections of its own; to one node alone where that is named.
+    /// Creates another client with the same key and its own connections. If `node` is given, it connects only to that
+    /// node.
     pub(crate) fn another(&self, node: Option<&str>) -> Result<Client, Failure> {
         let mut network = known_network(self.genesis.block(), &self.contacts);
         if let Some(name) = node {
@@ -121,7 +122,8 @@ impl Session {
         Ok(Client::for_network(network, &self.key, ClientSettings::default())?)
     }
 
-    /// Runs work that speaks to the network, and takes leave of it. Once for each session: connections belong to it.
+    /// Runs `work` on a new runtime, then closes the client. Call it once per session, because the connections belong
+    /// to that runtime.
     pub(crate) fn run<T>(&self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         block_on(async {
             let result = work.await;
@@ -146,7 +148,7 @@ impl Session {
         block(call).await?.membership().cloned()
     }
 
-    /// Asks any node.
+    /// Sends a request to any node. "Unavailable" and "busy" responses become errors.
     pub(crate) async fn call(&self, call: Call, wait: Duration) -> Result<Answer, Failure> {
         match self.client.call(call, wait).await? {
             Answer::Unavailable(unavailable) => Err(unavailable.into()),
@@ -162,23 +164,24 @@ impl Session {
     }
 }
 
-/// The genesis that the command line names.
+/// Reads the genesis given on the command line.
 fn genesis_of(global: &Global) -> Result<Genesis, Failure> {
     read_genesis(&locate(global, CLIENT_KEY_FILE)?.0)
 }
 
 pub(crate) fn no_key() -> Failure {
-    Failure::usage("no key was given to speak with").hint("give a member's key file with --key or QUIPU_KEY")
+    Failure::usage("no key was given").hint("pass a member's key file with --key or QUIPU_KEY")
 }
 
-/// The key that the command line names, or else `own_key` of a development network.
+/// Loads the key given on the command line, or else the file `own_key` of a development network.
 fn key_of(global: &Global, identity: &Identity, own_key: &str) -> Result<Option<SecretKey>, Failure> {
     let (_, default) = locate(global, own_key)?;
     let given = identity.key.clone().filter(|path| !path.as_os_str().is_empty());
     given.or(default).map(|file| passphrase::open(&file)).transpose()
 }
 
-/// The genesis file that the command line names, and the key that a development network has.
+/// Returns the path of the genesis given on the command line, and the path of `own_key` if the network directory has
+/// that file.
 fn locate(global: &Global, own_key: &str) -> Result<(PathBuf, Option<PathBuf>), Failure> {
     let Some(network) = &global.network else {
         return Err(Failure::usage("no network was given")
@@ -191,10 +194,10 @@ fn locate(global: &Global, own_key: &str) -> Result<(PathBuf, Option<PathBuf>), 
     if !genesis.is_file() {
         return Err(Failure::general(
             "no_network",
-            format!("{}: there is no {GENESIS_FILE} in it", network.display()),
+            format!("{}: the directory has no {GENESIS_FILE}", network.display()),
         )
         .hint(format!(
-            "make a network there with `quipu network up --dir {}`",
+            "create a network there with `quipu network up --dir {}`",
             network.display()
         )));
     }
@@ -202,7 +205,7 @@ fn locate(global: &Global, own_key: &str) -> Result<(PathBuf, Option<PathBuf>), 
     Ok((genesis, key.is_file().then_some(key)))
 }
 
-/// Reads a genesis that may be used.
+/// Reads a genesis, and fails unless it is valid and fully signed.
 pub(crate) fn read_genesis(path: &Path) -> Result<Genesis, Failure> {
     Ok(ceremony::read_complete(path)?)
 }
@@ -222,32 +225,29 @@ pub(crate) fn known_network(genesis: Block, contacts: &[Contact]) -> KnownNetwor
     }
 }
 
-/// The nodes as clients reach them.
+/// The client endpoints of the nodes in `membership`.
 pub(crate) fn endpoints(membership: &Membership) -> Vec<Endpoint> {
     membership.nodes.iter().map(Endpoint::from).collect()
 }
 
-/// What waits for the network while others work.
+/// Creates the Tokio runtime for network I/O.
 pub(crate) fn runtime() -> Result<Runtime, Failure> {
     quipu_node::network::runtime().map_err(|error| Failure::general("system", format!("cannot start threads: {error}")))
 }
 
-/// Runs what waits for the network.
+/// Runs `work` to completion on a new runtime.
 pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = runtime()?;
     let result = runtime.block_on(work);
-    // What still runs in the background is not worth waiting for.
+    // Do not wait long for background tasks.
     runtime.shutdown_timeout(Duration::from_millis(100));
     result
 }
 
-/// An answer of another kind than was asked for.
+/// The error for a response whose type does not match the request.
 pub(crate) fn unexpected(answer: &Answer) -> Failure {
     let mut text = format!("{answer:?}");
     text.truncate(text.char_indices().nth(120).map_or(text.len(), |(index, _)| index));
-    Failure::general(
-        "protocol",
-        format!("the node gave an answer that does not belong to the question: {text}"),
-    )
-    .hint("the node speaks another version; use the quipu that came with it")
+    Failure::general("protocol", format!("the node sent an unexpected response: {text}"))
+        .hint("the node uses a different protocol version; use the quipu binary from the node's release")
 }

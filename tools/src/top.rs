@@ -1,7 +1,7 @@
-//! Keeps `top`: how the nodes of a network get on, second by second, on a terminal.
+//! `top`: a live terminal view of the nodes of a network.
 //!
-//! Invariants: whoever leaves, or breaks it off, gets the terminal back as it was; a node that does not answer holds
-//! back neither the others nor the keys. Without a terminal it shows one moment, as text or as JSON.
+//! The terminal is restored on quit and on Ctrl-C. An unresponsive node blocks neither the display of the others nor
+//! keyboard input. Without a terminal, one sample is printed as text or JSON.
 
 mod reading;
 mod screen;
@@ -19,9 +19,9 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::session::{Session, runtime};
 
-/// How often the nodes are asked.
+/// How often the nodes are polled.
 const EVERY: Duration = Duration::from_secs(1);
-/// How long a key may wait.
+/// How long to wait for keyboard input before checking for a new sample.
 const KEYS: Duration = Duration::from_millis(50);
 
 /// Monitor the nodes of a network: roles, heights, rates, queues, and where transactions wait.
@@ -63,7 +63,7 @@ impl Top {
     }
 }
 
-/// Looks again and again, until nobody wants to see it.
+/// Polls the nodes and sends each view to the display, until the receiver is dropped.
 async fn watch(session: &Session, shows: &mpsc::Sender<Result<View, Failure>>) -> Result<(), Failure> {
     let mut watcher = Watcher::new(session).await?;
     let mut beat = tokio::time::interval(EVERY);
@@ -77,7 +77,7 @@ async fn watch(session: &Session, shows: &mpsc::Sender<Result<View, Failure>>) -
     }
 }
 
-/// Draws what comes until a key says that it is enough.
+/// Draws each new view until the user presses q, Esc or Ctrl-C.
 fn stay(
     terminal: &mut ratatui::DefaultTerminal,
     views: &mut mpsc::Receiver<Result<View, Failure>>,

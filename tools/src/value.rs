@@ -1,7 +1,6 @@
-//! Keeps how single values of the ledger look in JSON, and how they are read from the command line.
+//! JSON formatting and command-line parsing of scalar values.
 //!
-//! Invariant: bytes are text exactly where they are UTF-8, else hex, so both forms read back to the same bytes. Leaves
-//! whole objects to the verbs, and texts for people to `quipu_ledger::shown`.
+//! In JSON, bytes are a string if they are valid UTF-8 and hex otherwise, so both forms decode to the same bytes.
 
 use std::path::Path;
 
@@ -25,7 +24,7 @@ pub(crate) fn bytes_json(bytes: &[u8]) -> Value {
     }
 }
 
-/// An object with more fields.
+/// Adds `fields` to a JSON object.
 pub(crate) fn with<const N: usize>(mut object: Value, fields: [(&str, Value); N]) -> Value {
     if let Value::Object(map) = &mut object {
         map.extend(fields.map(|(name, value)| (name.to_owned(), value)));
@@ -43,12 +42,12 @@ pub(crate) fn time_text(time: TimeMs) -> String {
     write_time(time)
 }
 
-/// Bytes given on the command line: text, or hex where the user says so.
+/// Parses bytes given on the command line, as hex if `hex` is set and as text otherwise.
 pub(crate) fn read_bytes(text: &str, hex: bool) -> Result<Vec<u8>, Failure> {
     if hex {
         return hex::decode(text).map_err(|error| {
             Failure::usage(format!("{} is not hex: {error}", quoted(text.as_bytes())))
-                .hint("leave --hex away to give it as text")
+                .hint("omit --hex to pass it as text")
         });
     }
     Ok(text.as_bytes().to_vec())
@@ -59,11 +58,12 @@ pub(crate) fn read_namespace(text: &str) -> Result<Namespace, DecodeError> {
     Namespace::new(text)
 }
 
-/// Nodes to ask first.
+/// The seed nodes in one `--contact` value.
 #[derive(Clone, Debug)]
 pub(crate) struct Contacts(pub(crate) Vec<Contact>);
 
-/// Reads `KEY@HOST:PORT`, or several with commas between; an empty variable of the environment means none.
+/// Parses a comma-separated list of `KEY@HOST:PORT`. An empty value, such as an empty environment variable, gives an
+/// empty list.
 pub(crate) fn read_contacts(text: &str) -> Result<Contacts, String> {
     let named = text.split(',').filter(|text| !text.trim().is_empty());
     let contacts = named.map(|text| read_contact(text.trim()));
@@ -102,7 +102,7 @@ pub(crate) fn read_block_name(text: &str) -> Result<(Height, Hash), String> {
     read(text).ok_or_else(|| "a block is HEIGHT:HASH, the hash in 64 hex digits".to_owned())
 }
 
-/// Reads a length of time: `90`, `90s`, `500ms`, `10min`, `2h`. A bare number is seconds.
+/// Parses a duration: `90`, `90s`, `500ms`, `10min`, `2h`. A bare number is seconds.
 pub(crate) fn read_duration(text: &str) -> Result<std::time::Duration, String> {
     let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at_checked(digits).unwrap_or((text, ""));
@@ -116,7 +116,7 @@ pub(crate) fn read_duration(text: &str) -> Result<std::time::Duration, String> {
     let number = number.parse::<u64>().ok();
     let ms = number.zip(scale).and_then(|(number, scale)| number.checked_mul(scale));
     ms.map(std::time::Duration::from_millis)
-        .ok_or_else(|| "a length of time is a whole number with ms, s, min or h, like 30s".to_owned())
+        .ok_or_else(|| "a duration is a whole number with ms, s, min or h, like 30s".to_owned())
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! Keeps `verify`: the whole check of a stopped node's data, a copy of them or an export, offline, read only; or of the
-//! chain that a running node shows; and the comparison with another one.
+//! `verify`: checks a stopped node's data, a copy or an export offline and read-only, or the chain of a running node,
+//! and optionally compares it with a second source.
 //!
-//! Invariant: exit 0 only where nothing was found; what was verified, and up to where, is always told.
+//! The command succeeds only if there are no findings. The report always says what was verified and up to which height.
 
 mod compare;
 mod place;
@@ -32,8 +32,8 @@ use crate::{passphrase, scar};
 /// Verify a stopped node, a copy or an export offline, verify a running node's chain, or compare two of these.
 #[derive(Args, Debug)]
 pub(crate) struct Verify {
-    /// A node's directory, its data directory, a copy of it, or an export; or a running node: its name in the genesis,
-    /// or KEY@HOST:PORT.
+    /// What to verify: a stopped node's directory, its data directory, a copy of either, or an export file. For a
+    /// running node, give its name in the genesis or KEY@HOST:PORT.
     #[arg(value_name = "DIR|FILE|NODE")]
     copy: String,
     #[command(flatten)]
@@ -57,8 +57,9 @@ pub(crate) struct Check {
     /// How thoroughly to verify. Each level includes the checks of the previous ones and takes longer.
     #[arg(long, value_enum, default_value_t = Depth::Replay)]
     level: Depth,
-    /// Working directory for the replay; an interrupted verification resumes from it. Its contents are trusted, so make
-    /// sure that other users cannot write to it, and remove it when you no longer need it.
+    /// Working directory for the replay (default: a temporary directory). An interrupted verification resumes from it.
+    /// Its contents are trusted, so make sure that other users cannot write to it, and remove it when you no longer
+    /// need it.
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
     /// Accept a copy that lacks old blocks because its node has pruned them or not yet fetched them. This proves less;
@@ -92,13 +93,16 @@ impl Verify {
         if let (Place::Export(file), Some(_)) = (&place, &self.other)
             && !file.is_file()
         {
-            let text = format!("{} can be read only once, and a comparison reads twice", file.display());
-            return Err(Failure::usage(text).hint("write it into a file first"));
+            let text = format!(
+                "{} can be read only once, but a comparison reads it twice",
+                file.display()
+            );
+            return Err(Failure::usage(text).hint("save it to a file first"));
         }
         if let Some(dir) = &self.evidence {
-            std::fs::create_dir_all(dir).map_err(|error| Failure::file(dir, "make", &error))?;
+            std::fs::create_dir_all(dir).map_err(|error| Failure::file(dir, "create", &error))?;
         }
-        // First, for it is soon done, and may fail.
+        // Compare first: it is quick, and an error then comes before the long verification.
         let other = self.other.as_deref().map(|other| Place::find(other, &genesis));
         let other = other.transpose()?;
         let compared = other.map(|other| compare::compare(&place, &other, &asker, &genesis.block(), output));
@@ -124,7 +128,7 @@ impl Verify {
         compared.verdict()
     }
 
-    /// Who asks nodes: the key that is given, or that of the development network which the genesis is of.
+    /// The settings for querying running nodes. Uses `--key`, or else the `client.key` next to the genesis file.
     fn asker(&self, global: &Global) -> Result<Asker, Failure> {
         let given = self.identity.key.clone().filter(|path| !path.as_os_str().is_empty());
         let own = self.check.against.genesis.with_file_name(CLIENT_KEY_FILE);
@@ -137,7 +141,7 @@ impl Verify {
     }
 }
 
-/// [`Level`], as the command line has it.
+/// The command-line form of [`Level`].
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Depth {
     /// Check the sequence of blocks, the leader elections and the majority's signatures; read no transactions.
@@ -158,7 +162,7 @@ impl From<Depth> for Level {
     }
 }
 
-/// An export and its length; that of a pipe is not known.
+/// Opens an export and returns it with its length, which is zero for a pipe.
 pub(crate) fn open_export(path: &Path) -> Result<(File, u64), VerifyError> {
     let open = || {
         let file = File::open(path)?;
@@ -168,11 +172,11 @@ pub(crate) fn open_export(path: &Path) -> Result<(File, u64), VerifyError> {
     open().map_err(|error| VerifyError::Export(ExportError::Input(error)))
 }
 
-/// How a kind of copy is verified.
+/// The function that verifies one kind of copy.
 type Verifier = fn(&Path, &Block, VerifyOptions, &mut dyn FnMut(verify::Progress)) -> Result<Report, VerifyError>;
 
 impl Check {
-    /// Verifies the copy at `path`, and tells what was found.
+    /// Verifies the copy at `path` and prints the report.
     pub(crate) fn run(&self, path: &Path, verifier: Verifier, output: Output) -> Result<(), Failure> {
         let report = self.verify(output, |genesis, options, progress| {
             verifier(path, genesis, options, progress)
@@ -181,21 +185,22 @@ impl Check {
         self.verdict(&report)
     }
 
-    /// The failure that the findings are, or that less was proven than was asked for.
+    /// Fails if the report has findings, or if it proves less than the options require.
     fn verdict(&self, report: &Report) -> Result<(), Failure> {
         verdict(report)?;
         if report.partial && !self.partial {
-            let text = "the copy lacks blocks that a whole verification needs, so it proves only a part";
+            let text = "the copy lacks blocks that a full verification needs, so it was verified only in part";
             return Err(Failure::new(Exit::Verification, "partial", text)
-                .hint("verify another node's copy; or take what this one proves, with --partial"));
+                .hint("verify another node's copy, or accept a partial result with --partial"));
         }
         if report.on_trust > 0 && self.certified {
             let text = format!(
-                "{} blocks with transactions are not certified: only who proposed them has signed for them",
+                "{} blocks with transactions are not certified: only their proposers have signed them",
                 report.on_trust
             );
-            return Err(Failure::new(Exit::Verification, "not_certified", text)
-                .hint("take a later copy; or compare with other organisations, by --against or --expect"));
+            return Err(Failure::new(Exit::Verification, "not_certified", text).hint(
+                "verify a later copy, or compare with another organisation's chain using --against or --expect",
+            ));
         }
         Ok(())
     }
@@ -216,7 +221,7 @@ impl Check {
 }
 
 impl Against {
-    /// The whole verification.
+    /// The options for a full verification.
     pub(crate) fn options(&self) -> VerifyOptions {
         VerifyOptions {
             expect: self.expect,
@@ -225,7 +230,7 @@ impl Against {
         }
     }
 
-    /// Verifies whatever `verifier` reads, and shows how far it is.
+    /// Reads the genesis and runs `verifier` with a progress bar.
     pub(crate) fn verify<E: Into<Failure>>(
         &self,
         output: Output,
@@ -236,7 +241,7 @@ impl Against {
     }
 }
 
-/// Shows how far `work` is.
+/// Runs a verification with a progress bar, after raising the open-file limit.
 pub(crate) fn watched<T>(output: Output, work: impl FnOnce(&mut dyn FnMut(verify::Progress)) -> T) -> T {
     raise_open_file_limit();
     let shown = Progress::new(output, "blocks", 0);
@@ -264,7 +269,7 @@ impl From<VerifyError> for Failure {
             VerifyError::Export(ExportError::Input(_)) => ("file", "verify as a user who may read the export"),
             VerifyError::Export(_) => {
                 return Self::new(Exit::Verification, "not_an_export", error)
-                    .hint("`quipu export` writes one; of a node, give the directory");
+                    .hint("`quipu export` writes an export; to verify a node, pass its directory");
             }
             VerifyError::NoStore { .. } => ("no_store", "give the directory of a stopped node, or a copy of it"),
             VerifyError::Forbidden { reason, .. } if !reason.contains("Permission denied") => {
@@ -272,45 +277,47 @@ impl From<VerifyError> for Failure {
             }
             VerifyError::Forbidden { .. } => (
                 "forbidden",
-                "verify as a user who may read all files of the copy, as the node's own",
+                "verify as a user who can read all files of the copy, such as the user that runs the node",
             ),
             VerifyError::InUse { .. } => (
                 "in_use",
                 "stop the node, or verify a copy that was made while it was stopped",
             ),
-            VerifyError::Format { .. } => ("format", "use the quipu that came with the node"),
+            VerifyError::Format { .. } => ("format", "use the quipu binary from the node's release"),
             VerifyError::Backup(_) => ("file", ENVIRONMENT_HINT),
             VerifyError::Genesis(_) => ("genesis", "give the genesis file of this network"),
             VerifyError::Changed(_) => (
                 "changed",
-                "see that nothing writes into the copy, and verify it again; then look at the disk and the memory",
+                "make sure that nothing writes to the copy and verify it again; if this recurs, check the \
+                     disk and the memory",
             ),
             VerifyError::Scratch(reason) if reason.contains("Too many open files") => ("scratch", ENVIRONMENT_HINT),
             VerifyError::Scratch(_) => (
                 "scratch",
-                "verification needs room for a second state; name a directory on another disk with --scratch",
+                "verification needs disk space for a second copy of the state; pass a directory on another \
+                     disk with --scratch",
             ),
             VerifyError::OtherScratch { .. } => (
                 "other_scratch",
-                "each copy needs a scratch directory of its own, if it is to go on after an interruption",
+                "use a separate --scratch directory for each copy, so that each verification can resume",
             ),
         };
         Self::general(code, error).hint(hint)
     }
 }
 
-/// The failure that the findings are.
+/// Fails with exit code 3 if the report has findings.
 pub(crate) fn verdict(report: &Report) -> Result<(), Failure> {
     let Some(first) = report.findings.first() else {
         return Ok(());
     };
     let count = report.findings.len();
-    let text = format!("verification failed: {count} found, the first: {first}");
+    let text = format!("verification failed: {count} finding(s); the first: {first}");
     Err(Failure::new(Exit::Verification, "verification_failed", text)
-        .hint("do not rely on this copy; take one from another organisation's node and compare"))
+        .hint("do not rely on this copy; get one from another organisation's node and compare"))
 }
 
-/// What was found out, for programs.
+/// The JSON form of a report.
 pub(crate) fn report_json(report: &Report) -> Value {
     json!({
         "ok": report.ok(),
@@ -343,7 +350,7 @@ fn finding_json(finding: &Finding) -> Value {
     }
 }
 
-/// What was found out, for people.
+/// The text form of a report.
 pub(crate) fn report_text(report: &Report) -> String {
     let certified = report
         .certified
@@ -364,7 +371,7 @@ pub(crate) fn report_text(report: &Report) -> String {
     );
     if report.on_trust > 0 {
         text.push_str(&format!(
-            "\non trust      {} of these have transactions, and only their proposers have signed for them yet",
+            "\non trust      {} of these have transactions, and only their proposers have signed them so far",
             report.on_trust
         ));
     }
@@ -374,13 +381,13 @@ pub(crate) fn report_text(report: &Report) -> String {
     }
     if report.resumed > Height::ZERO {
         text.push_str(&format!(
-            "\nresumed       up to block {} an earlier verification had checked it",
+            "\nresumed       blocks up to {} were checked by an earlier run",
             report.resumed
         ));
     }
     if report.level == Level::Replay && report.not_executed() > 0 {
         text.push_str(&format!(
-            "\nstate         checked up to block {}; the {} blocks above it are checked as chain only",
+            "\nstate         checked up to block {}; the {} blocks above it were checked without their results",
             report.executed,
             report.not_executed(),
         ));
@@ -388,7 +395,7 @@ pub(crate) fn report_text(report: &Report) -> String {
     if report.not_committed() > 0 {
         let open = report.not_committed();
         text.push_str(&format!(
-            "\nnot final     the last {open} blocks are not known here to be committed"
+            "\nnot final     this copy does not show that the last {open} blocks are committed"
         ));
     }
     for open in &report.unchecked {

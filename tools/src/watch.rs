@@ -1,6 +1,6 @@
-//! Keeps `watch`: the chain as it is executed, one line a block, until the reader has enough.
+//! `watch`: prints each block as it is executed.
 //!
-//! Invariant: no block is left out and none comes twice, whatever happens to the nodes meanwhile.
+//! No block is skipped or repeated, even across node failures and leader changes.
 
 use std::time::{Duration, Instant};
 
@@ -14,9 +14,9 @@ use crate::failure::{Exit, Failure};
 use crate::output::Output;
 use crate::session::Session;
 
-/// How long to go on without an answer from anyone, unless the user says otherwise.
+/// Default time to keep retrying while no node responds.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Longest wait for one answer; a node answers `Await` within 5 s.
+/// Timeout of one request. A node responds to `Await` within 5 s.
 const CALL: Duration = Duration::from_secs(15);
 
 /// Stream blocks as they are executed.
@@ -25,7 +25,7 @@ pub(crate) struct Watch {
     /// Start at this block (default: the next new block).
     #[arg(long, value_name = "HEIGHT")]
     from: Option<Height>,
-    /// Exit after this many blocks.
+    /// Exit after this many blocks (default: no limit).
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
     /// Exit when there are no more blocks to show, instead of waiting for new ones.
@@ -74,7 +74,7 @@ impl Watch {
     }
 }
 
-/// A block and the last executed height; asks again until `patience` is over.
+/// Fetches a block and the last executed height, retrying for up to `patience` while the network is unavailable.
 async fn ask(
     session: &Session,
     height: Option<Height>,
@@ -96,7 +96,7 @@ async fn ask(
 async fn wait_for(session: &Session, next: Height) {
     let after = next.previous().unwrap_or_default();
     let waited = session.call(Call::Await { after }, CALL).await;
-    // A node that is behind answers at once again and again; one that cannot answer is asked again by the caller.
+    // Pause to avoid a busy loop if a lagging node responds immediately or the request fails. The caller retries.
     let behind = waited.and_then(block::read).map_or(true, |(_, last)| last < next);
     if behind {
         tokio::time::sleep(Duration::from_millis(100)).await;

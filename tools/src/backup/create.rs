@@ -1,6 +1,6 @@
-//! Keeps `backup create`: which node is asked, and how its answer is waited for.
+//! `backup create`: chooses a node, requests a backup and polls until it is complete.
 //!
-//! Invariant: one run is one backup, however often the question has to be sent.
+//! Every poll carries the same random id, so one run creates exactly one backup.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::output::Output;
 use crate::progress::Progress;
 use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, Session, unexpected};
 
-/// How long a node may take to say where it stands, when one is chosen.
+/// Timeout of each membership or status request while a node is being chosen.
 const CHOICE_WAIT: Duration = Duration::from_secs(2);
 
 /// Request a backup from a running node.
@@ -58,7 +58,7 @@ impl Create {
     }
 }
 
-/// Asks the node again and again until its backup is made.
+/// Polls the node until its backup is complete.
 async fn made_by(client: &Client, slot: Slot, wait: Duration, output: Output) -> Result<BackupState, Failure> {
     let call = Call::Backup { id: random::bytes()? };
     let shown = Progress::new(output, "bytes", 0);
@@ -66,7 +66,7 @@ async fn made_by(client: &Client, slot: Slot, wait: Duration, output: Output) ->
         match client.call_node(slot, call.clone(), wait).await? {
             Answer::Backup(BackupState::Running { done, total }) => shown.set(done, total),
             Answer::Backup(BackupState::Failed(reason)) => {
-                let text = format!("there is no backup: {reason}");
+                let text = format!("the backup failed: {reason}");
                 return Err(Failure::general("backup_failed", text));
             }
             Answer::Backup(made) => return Ok(made),
@@ -83,7 +83,8 @@ fn named(membership: &Membership, name: &str) -> Result<Slot, Failure> {
         .ok_or_else(|| Failure::usage(format!("there is no node '{name}' in this network")))
 }
 
-/// A node that answers; the leader only where no other does, for it has most to do.
+/// Chooses a reachable node of the administrator's organisation. Prefers a follower, because the leader has the highest
+/// load.
 async fn choose(membership: &Membership, client: &Client, key: &PublicKey) -> Result<Slot, Failure> {
     let ours = |name: &str| {
         membership
@@ -91,7 +92,7 @@ async fn choose(membership: &Membership, client: &Client, key: &PublicKey) -> Re
             .iter()
             .any(|one| one.name == name && one.key == *key)
     };
-    // Whoever administers none is told so by the node.
+    // If the key administers no node, try them all: the node then reports the authorisation error.
     let any = !membership.nodes.iter().any(|node| ours(&node.organisation));
     let mut last = Err(Failure::usage("this network has no nodes"));
     for node in membership.nodes.iter().filter(|node| any || ours(&node.organisation)) {
@@ -130,5 +131,5 @@ fn tell(state: &BackupState, output: Output) -> Result<(), Failure> {
          files      {files}, {bytes} bytes",
         tip.height, tip.hash
     );
-    output.done(&json, text, format_args!("the backup {dir} was made"))
+    output.done(&json, text, format_args!("the backup {dir} was created"))
 }

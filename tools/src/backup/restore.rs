@@ -1,4 +1,4 @@
-//! Keeps `backup restore`: what a new node needs beside the backup, and what its operator has to do next.
+//! `backup restore`: creates a node directory from a backup and prints the operator's next steps.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use crate::progress::Progress;
 pub(crate) struct Restore {
     /// The backup directory.
     backup: PathBuf,
-    /// The node directory: a new one, or an empty one, which keeps its owner and mode.
+    /// The node directory to create. It may already exist if it is empty, and then keeps its owner and mode.
     dir: PathBuf,
     /// The network's genesis file, from a trusted source.
     #[arg(long, value_name = "FILE")]
@@ -33,7 +33,7 @@ pub(crate) struct Restore {
     /// Name of the new node (default: the name of the backed-up node, which it replaces).
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Encrypt the new node's key with this passphrase.
+    /// Encrypt the new node's key with this passphrase (default: no encryption).
     #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
     passphrase: Option<String>,
 }
@@ -41,7 +41,7 @@ pub(crate) struct Restore {
 impl Restore {
     pub(super) fn run(&self, output: Output) -> Result<(), Failure> {
         let listen = self.listen.or_else(|| listen_on(&self.address)).ok_or_else(|| {
-            Failure::usage(format!("--address {}: it has no port", self.address))
+            Failure::usage(format!("--address {}: the port is missing", self.address))
                 .hint("give HOST:PORT, for example node1.example.org:7400")
         })?;
         let name = match &self.name {
@@ -82,17 +82,17 @@ impl Restore {
             "tip": tip.hash.to_string(),
         });
         let text = format!(
-            "node '{}' made in {dir}, with the chain up to block {}\n\
-             key          {}\nincarnation  {}\npublic file  {}\n\
-             It is a new node, and the others refuse it until a change of membership has brought it in: hand its \
-             public file to the administrators, for `quipu node replace`. After that, start it as any other node.",
+            "node '{}' created in {dir}, with the chain up to block {}\nkey          {}\nincarnation \
+                 {}\npublic file  {}\nThis is a new node: the other nodes reject it until a membership change \
+                 admits it. Give its public file to the administrators for `quipu node replace`, then start it \
+                 like any other node.",
             public.name,
             tip.height,
             public.key,
             public.incarnation,
             file.display(),
         );
-        output.done(&json, text, format_args!("the node in {dir} was made"))
+        output.done(&json, text, format_args!("the node in {dir} was created"))
     }
 }
 
@@ -105,7 +105,7 @@ fn not_restored(error: RestoreError) -> Failure {
             | BackupError::WrongFile { .. }
             | BackupError::WrongStore { .. },
         ) => Failure::new(Exit::Verification, "wrong_backup", error)
-            .hint("nothing was made; `quipu backup verify` names all that is wrong with a backup"),
+            .hint("nothing was created; `quipu backup verify` lists all problems in a backup"),
         RestoreError::Exists { .. } | RestoreError::Left { .. } => Failure::general("exists", error),
         _ => Failure::general("not_restored", error),
     }

@@ -1,7 +1,7 @@
-//! Fetches the blocks and memberships from which the [`Origin`] of a transaction is read.
+//! Fetching of the blocks and memberships needed to build a [`TransactionOrigin`].
 //!
-//! Every header names the membership block in force, and every node has all membership blocks. Other blocks may have
-//! been pruned, or not fetched yet after a snapshot. Their transactions have no origin.
+//! Every header references the active membership block, and every node has all membership blocks. Other blocks may have
+//! been pruned, or not yet backfilled after state sync. Their transactions have no origin.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -16,27 +16,28 @@ use super::{Executed, Origin};
 use crate::failure::{Exit, Failure};
 use crate::session::Session;
 
-/// Most blocks that are requested at a time.
+/// Maximum number of concurrent block requests.
 const MAX_IN_FLIGHT: usize = 16;
-/// Large blocks are requested fewer at a time, about this many bytes, so that they arrive in time on a slow link.
+/// Approximate limit on the bytes of all requested blocks, so that large blocks do not time out on a slow link.
 const BYTES_IN_FLIGHT: usize = 1024 * 1024;
-/// The client asks for a pruned block again until its deadline. A first attempt with this deadline finds out sooner.
+/// Timeout of the first attempt. The client retries a pruned block until its deadline, so a short one detects pruning
+/// sooner.
 const PROBE: Duration = Duration::from_secs(1);
-/// Pause before a node that has not executed a block yet is asked again.
+/// Delay before retrying on a node that has not executed the block yet.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Reads origins from the network. Use it inside [`Session::run`].
+/// Fetches transaction origins from the network. Use it inside [`Session::run`].
 pub(crate) struct Origins<'a> {
     client: &'a Client,
     /// The timeout of each request.
     wait: Duration,
-    /// The membership block that was used last. Callers go up the chain, so each one is fetched once.
+    /// The last membership block used. Callers work in ascending height order, so each one is fetched once.
     membership: Block,
 }
 
 enum Fetched {
     Block(Block),
-    /// No node that answered has the block. The last one has all blocks from this height on.
+    /// No responding node has the block. The last node that responded has all blocks from this height on.
     Missing(Height),
 }
 
@@ -156,6 +157,9 @@ async fn fetch(client: Client, height: Height, wait: Duration) -> Result<Fetched
 }
 
 fn inconsistent(what: &str) -> Failure {
-    let failure = Failure::general("protocol", format!("the nodes' answers contradict each other: {what}"));
+    let failure = Failure::general(
+        "protocol",
+        format!("the nodes' responses contradict each other: {what}"),
+    );
     failure.hint("check their copies of the chain with `quipu verify`")
 }

@@ -1,4 +1,4 @@
-//! Who sent an executed transaction, when, and what it does: as JSON and as text.
+//! The sender, time and operations of an executed transaction, as JSON and as text.
 
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::block::Block;
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::tx::{describe, receipt_json};
 use crate::value::{bytes_json, time_text, with};
 
-/// A list in one line of text names at most this many items, and counts the rest.
+/// Maximum number of items shown in a one-line list. The rest are counted.
 const MAX_LISTED: usize = 3;
 
 /// An executed transaction with the time of its block, and its sender in the membership of that height.
@@ -26,7 +26,7 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    /// `membership` must be the one in force at `block`.
+    /// `membership` must be the active membership at `block`.
     pub(super) fn new(transaction: &SignedTransaction, block: &Block, membership: &Membership) -> Self {
         Self {
             time: block.header().time,

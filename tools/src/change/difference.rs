@@ -1,7 +1,8 @@
-//! Keeps what a change of membership changes, in words: what an administrator reads before signing.
+//! The difference between two memberships as text, which an administrator reads before signing.
 //!
-//! Invariants: two memberships without a line between them are equal, and a changed value is shown with the old
-//! one; whoever comes is named with its key, for a name proves nothing; no name moves the cursor or begins a line.
+//! An empty difference means that the memberships are equal. A changed value is shown with its old value. Added nodes,
+//! members and organisations are shown with their keys, because a name proves nothing. Names are escaped, so that they
+//! cannot move the cursor or start a line.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -9,7 +10,7 @@ use std::fmt::Debug;
 use quipu_genesis::text::{write_grant, write_lifetime};
 use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation, Parameters};
 
-/// One line for each thing that differs.
+/// Returns one line per difference.
 pub(crate) fn difference(before: &Membership, after: &Membership) -> Vec<String> {
     let mut lines = Vec::new();
     compare(
@@ -53,7 +54,7 @@ pub(crate) fn difference(before: &Membership, after: &Membership) -> Vec<String>
         },
     );
     lines.extend(changed_parameters(before.parameters, after.parameters));
-    // Slots are never reused, so a request that skips them all would keep new nodes out for good.
+    // Slots are never reused, so a request that skips them all would permanently prevent new nodes from joining.
     if after.next_slot != before.next_slot.max(Membership::slot_after(&after.nodes)) {
         lines.push(format!(
             "the slot of the next new node becomes {}, was {}",
@@ -82,7 +83,7 @@ fn changed_parameters(old: Parameters, new: Parameters) -> impl Iterator<Item = 
     pairs.map(|((name, old), (_, new))| format!("parameter {name} becomes {new}, was {old}"))
 }
 
-/// A line as it is safe to show: names come from whoever asks.
+/// Escapes control characters. The requester chooses the names in a request, so they are untrusted.
 pub(crate) fn printable(line: &str) -> String {
     let mut shown = String::new();
     for letter in line.chars() {
@@ -94,7 +95,7 @@ pub(crate) fn printable(line: &str) -> String {
     shown
 }
 
-/// What is in one list only, and what differs in both.
+/// Appends a line for each added, changed or removed entry.
 fn compare<T: PartialEq, K: Ord + Debug>(
     lines: &mut Vec<String>,
     what: &str,
@@ -157,7 +158,7 @@ fn changed_node(old: &Node, new: &Node) -> Vec<String> {
     lines
 }
 
-/// The stable word for a role.
+/// The name of a role in output. Scripts depend on these names.
 pub(crate) const fn role(role: NodeRole) -> &'static str {
     match role {
         NodeRole::Voter => "voter",
@@ -224,7 +225,7 @@ mod tests {
         })
     }
 
-    /// Whoever asks chooses the names: they must neither hide a line nor stand for a key.
+    /// The requester chooses the names, so a name must not be able to hide a line or replace a key.
     #[test]
     fn who_comes_is_named_by_its_key_and_on_one_line() {
         let text = lines(|after| {

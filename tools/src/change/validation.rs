@@ -1,7 +1,8 @@
 //! Checks of a proposed membership, made before an administrator signs it.
 //!
-//! They cover the ledger's rules, with advice for the common mistakes, and refuse changes that the ledger would accept
-//! but that would prevent later changes for good: disabling certificates, skipping slots, and outgrowing a request.
+//! They cover the ledger's rules, with hints for common mistakes. They also reject changes that the ledger would accept
+//! but that would permanently block later changes: disabling certificates, skipping slots, and growing beyond the size
+//! limit of a request.
 
 use quipu_crypto::key::PublicKey;
 use quipu_genesis::text::write_lifetime;
@@ -44,11 +45,11 @@ pub(super) fn validate(before: &Membership, after: &Membership) -> Result<(), Fa
         ));
     }
     if before.parameters.state_proofs != after.parameters.state_proofs {
-        return Err(invalid("state_proofs is fixed when the network is founded"));
+        return Err(invalid("state_proofs is set in the genesis and cannot be changed"));
     }
     if skips_slots(before, after) {
         return Err(invalid(
-            "it skips node slots; slots are never reused, so no node can join once they run out",
+            "the change skips node slots; slots are never reused, so no node can join once they run out",
         ));
     }
     rules::check_membership(after).map_err(|fault| explain(&fault, after))?;

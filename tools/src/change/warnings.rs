@@ -118,7 +118,8 @@ fn matching_grants(membership: &Membership) -> BTreeSet<Grant> {
         .collect()
 }
 
-/// A threshold that one lost key or a minority defeats, and retired administrator keys that keep another use.
+/// Warns if one lost key would block all changes, if a minority could approve one, or if a retired administrator key
+/// keeps another use.
 fn administrators(before: &Membership, after: &Membership) -> Vec<String> {
     let mut lines = Vec::new();
     let (approvals, count) = (after.parameters.approvals, after.organisations.len());

@@ -1,6 +1,7 @@
-//! Keeps what a request asks for in words: what an administrator reads before signing, and finds in the file.
+//! The summary of a request, which is shown to administrators and written at the top of a request file.
 //!
-//! Invariant: the words are made from what is signed and from the membership that it names, never from the file's own.
+//! The summary is always derived from the signed request and the membership it references, never from the text in a
+//! file.
 
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::signature;
@@ -15,9 +16,9 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::value::with;
 
-/// A request that can be told.
+/// A request whose effects can be described as text.
 pub(crate) trait Told: Asked {
-    /// What it does to the membership in force, one line for each thing.
+    /// One line for each change that the request makes to the membership `before`.
     fn changes(&self, before: &Membership) -> Vec<String>;
 
     /// Consequences that an approver could overlook.
@@ -79,17 +80,18 @@ impl Told for SignedRecovery {
     fn changes(&self, before: &Membership) -> Vec<String> {
         let asked = &self.request;
         let Some(after) = before.recovered(asked.survivor, &asked.learners) else {
-            return vec!["names a node that this network does not have: no node will carry it out".to_owned()];
+            return vec!["refers to a node that is not in this network: no node will execute it".to_owned()];
         };
         let survivor = after.voters().map(|node| printable(&node.name)).collect::<String>();
         let mut lines = vec![
             format!(
-                "gives up the quorum: {survivor} decides alone, and the chain goes on from its block {} ({})",
+                "abandons the quorum: {survivor} becomes the only voter, and the chain continues from its \
+                     block {} ({})",
                 asked.tip.height, asked.tip.hash
             ),
             format!(
-                "gives up all that was committed above block {}; a majority is known to have had the chain up to \
-                 block {}",
+                "discards everything committed above block {}; a majority is known to have stored the chain \
+                     up to block {}",
                 asked.tip.height, asked.certified
             ),
         ];
@@ -102,7 +104,7 @@ impl Told for SignedRecovery {
     }
 }
 
-/// How a file of this request begins.
+/// The human-readable lines at the top of a request file.
 pub(crate) fn words<T: Told>(request: &RequestFile<T>) -> Vec<String> {
     let changes = request.signed.changes(request.membership());
     let changes = changes.iter().map(|line| format!("  {line}"));

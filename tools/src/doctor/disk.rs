@@ -1,5 +1,5 @@
-//! Keeps what `doctor` looks at on the node's disk: the store, room, the kind of file system, and how long a synced
-//! write takes, for every transaction waits for one.
+//! The disk checks of `doctor`: the store, free space, the file system type, and fsync latency, which every transaction
+//! waits for.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -14,13 +14,13 @@ use rustix::fs::{statfs, statvfs};
 use super::Finding;
 use crate::failure::ENVIRONMENT_HINT;
 
-/// So many synced writes are measured.
+/// Number of synced writes to measure.
 const WRITES: usize = 21;
-/// Bytes of each.
+/// Size of each measured write.
 const WRITE_BYTES: usize = 4096;
-/// A disk that takes longer holds every transaction back.
+/// A median fsync latency above this gives a warning.
 const SLOW: Duration = Duration::from_millis(10);
-/// With less than this many times the floor there is soon no room.
+/// Free space below this multiple of the configured minimum gives a warning.
 const SOON_FULL: u64 = 8;
 
 pub(super) fn examine(prepared: &Prepared, running: bool) -> Vec<Finding> {
@@ -31,67 +31,77 @@ pub(super) fn examine(prepared: &Prepared, running: bool) -> Vec<Finding> {
             let free = answer.f_bavail.saturating_mul(answer.f_frsize);
             findings.push(room(free >> 20, prepared.config.min_free() >> 20));
         }
-        Err(error) => findings.push(Finding::wrong("room", error.to_string(), "see to the disk")),
+        Err(error) => findings.push(Finding::wrong("room", error.to_string(), "check the disk")),
     }
     findings.extend(statfs(&data).ok().map(|answer| file_system(answer.f_type)));
     findings.push(match measure(&prepared.dir) {
         Ok(median) => writes(median),
         Err(error) => {
-            let text = format!("no file can be written beside the store: {error}");
-            Finding::wrong("synced write", text, "the node's own user must own its directory")
+            let text = format!("cannot write a file in the node directory: {error}");
+            Finding::wrong(
+                "synced write",
+                text,
+                "make the user that runs the node the owner of its directory",
+            )
         }
     });
     findings
 }
 
-/// Whether the store can be opened; a running node has done so.
+/// Checks that the store can be opened. Skipped for a running node, which has it open.
 fn store(data: &Path, running: bool) -> Finding {
     const CHECK: &str = "store";
     if running {
-        return Finding::fine(CHECK, "the node runs and has it open");
+        return Finding::fine(CHECK, "in use by the running node");
     }
     let opened = tempfile::tempdir().map(|scratch| Store::open_read_only(data, scratch.path()));
     match opened {
         Ok(Ok(store)) => Finding::fine(
             CHECK,
-            format!("ends with block {}; the node does not run", store.tip().height),
+            format!("ends with block {}; the node is stopped", store.tip().height),
         ),
-        Ok(Err(OpenError::NoStore { .. })) => Finding::fine(CHECK, "there is none yet: the first start makes it"),
+        Ok(Err(OpenError::NoStore { .. })) => {
+            Finding::fine(CHECK, "does not exist yet; the node creates it on its first start")
+        }
         Ok(Err(error)) if error.is_environmental() => Finding::wrong(CHECK, error.to_string(), ENVIRONMENT_HINT),
-        Ok(Err(error)) => Finding::wrong(CHECK, error.to_string(), "`quipu verify` says more of a damaged copy"),
+        Ok(Err(error)) => Finding::wrong(
+            CHECK,
+            error.to_string(),
+            "run `quipu verify` on the directory for details of the corruption",
+        ),
         Err(error) => Finding::doubtful(
             CHECK,
             format!("not opened: {error}"),
-            "see to the folder for temporary files",
+            "check the directory for temporary files (TMPDIR)",
         ),
     }
 }
 
 fn room(free: u64, floor: u64) -> Finding {
     const CHECK: &str = "room";
-    let said = format!("{free} MiB are free; below {floor} MiB the node takes no blocks");
+    let said = format!("{free} MiB are free; below {floor} MiB the node stops accepting blocks");
     if free < floor {
         Finding::wrong(
             CHECK,
             said,
-            "make room: move backups away, or let the node forget old transactions ([history])",
+            "free up space: move backups elsewhere, or enable pruning under [history] in node.toml",
         )
     } else if free < floor.saturating_mul(SOON_FULL) {
-        Finding::doubtful(CHECK, said, "make room, or plan a larger disk")
+        Finding::doubtful(CHECK, said, "free up space, or plan for a larger disk")
     } else {
         Finding::fine(CHECK, said)
     }
 }
 
-/// Numbers of Linux, as in `linux/magic.h`.
+/// Warns about network and in-memory file systems. `kind` is a magic number from `linux/magic.h`.
 fn file_system(kind: i64) -> Finding {
     const CHECK: &str = "file system";
     let doubtful = match kind {
-        0x6969 | 0xff53_4d42 | 0xfe53_4d42 => "is on another machine",
-        0x0102_1994 | 0x8584_58f6 => "is in memory, and gone with the machine's next start",
-        _ => return Finding::fine(CHECK, "on a disk of this machine"),
+        0x6969 | 0xff53_4d42 | 0xfe53_4d42 => "is a network file system",
+        0x0102_1994 | 0x8584_58f6 => "is in memory, so a reboot loses the data",
+        _ => return Finding::fine(CHECK, "on a local disk"),
     };
-    let advice = "put the node's directory on a disk of this machine that honours sync";
+    let advice = "put the node's directory on a local disk that honours fsync";
     Finding::doubtful(CHECK, format!("it {doubtful}"), advice)
 }
 
@@ -99,13 +109,13 @@ fn writes(median: Duration) -> Finding {
     const CHECK: &str = "synced write";
     let said = format!("{:.2} ms for {WRITE_BYTES} bytes", median.as_secs_f64() * 1e3);
     if median > SLOW {
-        let advice = "every transaction waits for one: take a disk that protects its cache against power loss";
+        let advice = "every transaction waits for an fsync: use a disk with power-loss protection";
         return Finding::doubtful(CHECK, said, advice);
     }
     Finding::fine(CHECK, said)
 }
 
-/// The median of some synced writes into a file that vanishes.
+/// Measures the median latency of a synced write, using an unnamed temporary file in `dir`.
 fn measure(dir: &Path) -> io::Result<Duration> {
     let mut file: File = tempfile::tempfile_in(dir)?;
     let mut times = Vec::new();

@@ -10,9 +10,9 @@ use rustix::process::{Resource, getrlimit};
 
 use super::Finding;
 
-/// Open files that a node wants: tables of the store, and connections.
+/// Recommended open-file limit for a node, for SST files and connections.
 const FILES: u64 = 65_536;
-/// Memory of a node beside cache and buffers: its queues, and what they need to work, MiB.
+/// Memory that a node needs in addition to the cache and write buffers, in MiB: its queues and their working memory.
 const REST_MIB: u64 = 600;
 
 /// `lock` is the file in the node's directory that a running node holds a lock on.
@@ -20,7 +20,7 @@ pub(super) fn examine(config: Option<&ConfigFile>, lock: &Path) -> Vec<Finding> 
     let running = holder(lock).and_then(|process| fs::read_to_string(format!("/proc/{process}/limits")).ok());
     let mut findings = vec![match running {
         Some(limits) => files("the running node", open_files(&limits)),
-        None => files("a process that is started here", getrlimit(Resource::Nofile).maximum),
+        None => files("a process started from this shell", getrlimit(Resource::Nofile).maximum),
     }];
     if let (Some(config), Some(there)) = (config, memory_mib()) {
         let wanted = config.memory.cache_mib.saturating_add(config.memory.write_buffers_mib);
@@ -41,7 +41,7 @@ pub(super) fn examine(config: Option<&ConfigFile>, lock: &Path) -> Vec<Finding> 
     findings
 }
 
-/// A finding if other users have access to a TLS key. The node runs all the same.
+/// Warns if other users have access to a TLS key. This does not stop the node from running.
 fn exposed_key(path: &Path) -> Option<Finding> {
     let mode = fs::metadata(path).ok()?.mode() & 0o7777;
     let path = path.display();
@@ -51,9 +51,11 @@ fn exposed_key(path: &Path) -> Option<Finding> {
     })
 }
 
-/// The process that holds the lock, as Linux lists them: `1: FLOCK ADVISORY WRITE PID MAJOR:MINOR:INODE 0 EOF`.
+/// Finds the process that holds the lock in `/proc/locks`, whose lines are `1: FLOCK ADVISORY WRITE PID
+/// MAJOR:MINOR:INODE 0 EOF`.
 fn holder(lock: &Path) -> Option<u32> {
-    // Not every file system shows a file the same device as this list has, so the process must be one of ours.
+    // Some file systems report a different device number than `/proc/locks`, so match on the inode and the process
+    // name.
     let inode = format!(":{}", fs::metadata(lock).ok()?.ino());
     let is_ours = |process: &u32| {
         let name = fs::read_to_string(format!("/proc/{process}/comm"));
@@ -68,37 +70,38 @@ fn holder(lock: &Path) -> Option<u32> {
     })
 }
 
-/// The line of it is: name, soft limit, hard limit, unit. A node takes the hard one. None: there is no limit.
+/// Reads the hard open-file limit, which a node raises its soft limit to, from `/proc/PID/limits`. `None` means
+/// unlimited.
 fn open_files(limits: &str) -> Option<u64> {
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     line.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// None: there is no limit.
+/// Checks the open-file limit `most` of the process `who`. `None` means unlimited.
 fn files(who: &str, most: Option<u64>) -> Finding {
     const CHECK: &str = "open files";
     match most {
         Some(most) if most < FILES => Finding::doubtful(
             CHECK,
-            format!("{who} may open {most} files, a node wants {FILES}"),
-            "the systemd unit of the package sets it; elsewhere raise it with `ulimit -Hn` or in limits.conf",
+            format!("{who} may open {most} files; a node should be allowed {FILES}"),
+            "the packaged systemd unit sets the limit; otherwise raise it with `ulimit -Hn` or in limits.conf",
         ),
-        _ => Finding::fine(CHECK, format!("{who} may open {FILES} and more")),
+        _ => Finding::fine(CHECK, format!("{who} may open at least {FILES} files")),
     }
 }
 
 fn memory(there: u64, configured: u64) -> Finding {
     const CHECK: &str = "memory";
     let wanted = configured.saturating_add(REST_MIB);
-    let said = format!("{there} MiB; the node may take {wanted} MiB");
+    let said = format!("{there} MiB; the node may use up to {wanted} MiB");
     if there < wanted {
-        let advice = "lower cache_mib and write_buffers_mib under [memory] in node.toml, or take a larger machine";
+        let advice = "lower cache_mib and write_buffers_mib under [memory] in node.toml, or add memory";
         return Finding::doubtful(CHECK, said, advice);
     }
     Finding::fine(CHECK, said)
 }
 
-/// Of the machine, as Linux counts it.
+/// Total memory of the machine, from `/proc/meminfo`.
 fn memory_mib() -> Option<u64> {
     let text = fs::read_to_string("/proc/meminfo").ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;

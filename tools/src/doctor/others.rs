@@ -1,5 +1,5 @@
-//! Keeps what `doctor` asks the other nodes: whether they can be reached with this node's key, how far its clock is
-//! from theirs, and whether they run the same version.
+//! The network checks of `doctor`: whether the peers are reachable with this node's key, the clock skew against them,
+//! and whether they run the same version.
 
 use std::time::{Duration, Instant};
 
@@ -19,17 +19,17 @@ use crate::failure::Failure;
 use crate::session::{block_on, endpoints};
 use crate::value::time_text;
 
-/// How long a node may take to answer.
+/// Timeout of each request to a node.
 const ASK: Duration = Duration::from_secs(3);
-/// A clock that is further from the others' than this is soon too wrong to lead, ms.
+/// Clock skew that gives a warning.
 const OFF_MS: i64 = 500;
-/// With one that is so far away the node does not stand for election, ms.
+/// Clock skew at which a node no longer campaigns for leadership.
 const WRONG_MS: i64 = 2_500;
 
-/// What a node says.
+/// The result of querying one node.
 struct Told {
     node: Node,
-    /// Its status, how long the answer took, and how far this machine's clock is ahead of its, ms.
+    /// The node's status, the round-trip time, and how many milliseconds this machine's clock is ahead of the node's.
     answer: Result<(NodeStatus, Duration, Option<i64>), ClientError>,
 }
 
@@ -60,7 +60,7 @@ pub(super) fn examine(prepared: &Prepared, passphrase: Option<&str>, running: bo
         .partition(|told| is_own(&told.node, prepared.incarnation));
     let mut findings: Vec<Finding> = own.iter().map(|own| itself(own, running)).collect();
     if own.is_empty() {
-        let advice = "have it added with `quipu node add` and its node.pub.toml; until then it waits";
+        let advice = "have the administrators add it with `quipu node add` and its node.pub.toml; it waits until then";
         findings.push(Finding::doubtful(
             "membership",
             "the network does not list this node",
@@ -106,7 +106,7 @@ async fn ask(client: &Client, node: &Node) -> Result<(NodeStatus, Duration, Opti
         Answer::Status(status) => *status,
         answer => return Err(strange(answer)),
     };
-    // On a connection that is there: what is measured now is the way, not the handshake.
+    // The first request has opened the connection, so this measures the round trip without the handshake.
     let (asked, before) = (Instant::now(), clock::wall());
     let measures = client.call_node(node.slot, Call::Measures, ASK).await;
     let took = asked.elapsed();
@@ -117,25 +117,29 @@ async fn ask(client: &Client, node: &Node) -> Result<(NodeStatus, Duration, Opti
     Ok((status, took, ahead))
 }
 
-/// How far this machine's clock is ahead, where the way there takes as long as the way back.
+/// How far this machine's clock is ahead of the node's, assuming symmetric network latency.
 fn ahead_ms(before: u64, took: Duration, measures: &Measures) -> Option<i64> {
     let half = u64::try_from(took.checked_div(2)?.as_millis()).ok()?;
     let own = i64::try_from(before.checked_add(half)?).ok()?;
     own.checked_sub(i64::try_from(measures.now.get()).ok()?)
 }
 
-/// What the node says of itself.
+/// Checks the status of the local node.
 fn itself(told: &Told, running: bool) -> Finding {
     const CHECK: &str = "this node";
     match &told.answer {
         Ok((status, ..)) if status.disk.full => Finding::wrong(
             CHECK,
-            "runs, and takes no blocks: its disk is full",
-            "make room on its disk",
+            "is running, but accepts no blocks: its disk is full",
+            "free up space on its disk",
         ),
         Ok((status, ..)) if status.leader.is_none() => {
-            let advice = "a majority of the voters must run and reach each other";
-            Finding::wrong(CHECK, format!("runs as {}, and knows no leader", status.role), advice)
+            let advice = "a majority of the voters must be running and able to reach each other";
+            Finding::wrong(
+                CHECK,
+                format!("is running as {}, but knows no leader", status.role),
+                advice,
+            )
         }
         Ok((status, ..)) => {
             let text = format!(
@@ -145,12 +149,12 @@ fn itself(told: &Told, running: bool) -> Finding {
             Finding::fine(CHECK, text)
         }
         Err(error) if running => {
-            let text = format!("runs, but does not answer at {}: {error}", told.node.address);
-            Finding::wrong(CHECK, text, "its log says why; the others reach it there, too, by UDP")
+            let text = format!("is running, but does not respond at {}: {error}", told.node.address);
+            Finding::wrong(CHECK, text, "check its log; the other nodes also use this UDP address")
         }
         Err(_) => Finding::doubtful(
             CHECK,
-            "does not run",
+            "is not running",
             "start it: systemctl start quipu-node, or quipu-node run",
         ),
     }
@@ -169,7 +173,7 @@ fn peer(told: &Told) -> Finding {
             Finding::fine(CHECK, text)
         }
         Err(ClientError::Refused { code, .. }) => {
-            let advice = "the keys here are not those that the network knows; see `quipu node list`";
+            let advice = "this node's key is not in the network's membership; see `quipu node list`";
             Finding::wrong(
                 CHECK,
                 format!("{name} at {address} refuses this node: {}", code.meaning()),
@@ -177,23 +181,24 @@ fn peer(told: &Told) -> Finding {
             )
         }
         Err(error) => {
-            let advice = "is it up, does its name resolve here, and is its UDP port open in both directions?";
+            let advice = "check that it is running, that its name resolves here, and that its UDP port is open in both \
+                 directions";
             Finding::doubtful(CHECK, format!("{name} at {address} does not answer: {error}"), advice)
         }
     }
 }
 
-/// By the median: one wrong clock elsewhere is not this node's matter.
+/// Checks the median skew, so that one peer with a wrong clock does not count against this node.
 fn clocks(mut ahead: Vec<i64>) -> Finding {
     const CHECK: &str = "clock";
     ahead.sort_unstable();
     let Some(off) = ahead.get(ahead.len() / 2).copied() else {
-        let advice = "let a time service run: `timedatectl` shows whether one does";
-        return Finding::doubtful(CHECK, "no other node could tell the time", advice);
+        let advice = "run a time synchronisation service; `timedatectl` shows whether one is active";
+        return Finding::doubtful(CHECK, "no other node reported its time", advice);
     };
     let side = if off < 0 { "behind" } else { "ahead of" };
-    let said = format!("{} ms {side} the others'", off.unsigned_abs());
-    let advice = "let a time service (chrony, systemd-timesyncd) set it";
+    let said = format!("{} ms {side} the other nodes' clocks", off.unsigned_abs());
+    let advice = "synchronise the clock with a time service (chrony, systemd-timesyncd)";
     match off.saturating_abs() {
         far if far >= WRONG_MS => {
             Finding::wrong(CHECK, format!("{said}: the node does not stand for election"), advice)
@@ -216,7 +221,7 @@ fn chain_ahead(time: TimeMs) -> Option<Finding> {
     })
 }
 
-/// Only where they differ is there anything to say.
+/// Warns if the nodes run different versions.
 fn versions(own: &[Told], others: &[Told]) -> Option<Finding> {
     let told = own.iter().chain(others);
     let running = told.filter_map(|told| told.answer.as_ref().ok());
@@ -225,11 +230,7 @@ fn versions(own: &[Told], others: &[Told]) -> Option<Finding> {
     versions.dedup();
     (versions.len() > 1).then(|| {
         let text = format!("the nodes run {}", versions.join(" and "));
-        Finding::doubtful(
-            "versions",
-            text,
-            "end the upgrade: one node after the other, see docs/operating.md",
-        )
+        Finding::doubtful("versions", text, "finish the rolling upgrade; see docs/operating.md")
     })
 }
 

@@ -1,6 +1,7 @@
-//! Keeps how a block looks as one line of JSON, with everything in it that people and programs can make something of.
+//! The NDJSON export format: one line of JSON per block.
 //!
-//! Invariant: fields that `block show` has as well mean the same here, but for `transactions`, which are whole.
+//! Fields shared with `block show` have the same meaning, except `transactions`, which holds full transactions instead
+//! of ids.
 
 use std::io::{self, Write};
 
@@ -52,7 +53,7 @@ fn signature(signature: &quipu_crypto::signature::Signature) -> String {
     hex::encode(signature.as_bytes())
 }
 
-/// A transaction; without an outcome, nobody has executed it yet.
+/// The JSON form of a transaction. `outcome` is `None` if it has not been executed yet.
 fn of(transaction: &SignedTransaction, outcome: Option<&Outcome>) -> Value {
     let body = transaction.body();
     let (status, reason) = match outcome {
@@ -81,7 +82,7 @@ fn vote(vote: &SignatureEntry) -> Value {
     })
 }
 
-/// The membership that begins here, and who has asked for it.
+/// The membership that starts at this block, and the organisations that approved it.
 fn change(record: &MembershipRecord) -> Value {
     let names = |approvals: &[(String, _)]| json!(approvals.iter().map(|(name, _)| name).collect::<Vec<_>>());
     let (step, approved) = match record {

@@ -1,4 +1,4 @@
-//! Keeps where an export is written: standard output, or a file that gets its name when it is whole and on the disk.
+//! The destination of an export: standard output, or a file that is renamed into place once it is complete and synced.
 
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
@@ -7,23 +7,23 @@ use std::path::Path;
 use crate::draft::Draft;
 use crate::failure::Failure;
 
-/// So much is written at a time.
 const PIECE_BYTES: usize = 256 * 1024;
 
-/// Where an export goes.
+/// A buffered writer for an export.
 pub(super) enum Target {
     Standard(BufWriter<Stdout>),
     File(BufWriter<File>, Draft),
 }
 
 impl Target {
-    /// Begins to write. Of some formats people `can_read` what a terminal makes of them.
+    /// Opens `path`, or standard output if it is `None`. Refuses to write to a terminal unless the format is text
+    /// (`can_read`).
     pub(super) fn open(path: Option<&Path>, can_read: bool) -> Result<Self, Failure> {
         let Some(path) = path else {
             let out = io::stdout();
             if out.is_terminal() && !can_read {
-                return Err(Failure::usage("an export is no text for a terminal")
-                    .hint("give --out FILE, or send the output on; --format ndjson can be read"));
+                return Err(Failure::usage("refusing to write a binary export to a terminal")
+                    .hint("pass --out FILE or redirect the output; for readable text, use --format ndjson"));
             }
             return Ok(Self::Standard(BufWriter::with_capacity(PIECE_BYTES, out)));
         };
@@ -31,7 +31,7 @@ impl Target {
         Ok(Self::File(BufWriter::with_capacity(PIECE_BYTES, file), draft))
     }
 
-    /// The export is whole.
+    /// Flushes the export. A file is also synced and given its final name.
     pub(super) fn keep(self) -> io::Result<()> {
         match self {
             Self::Standard(mut out) => out.flush(),

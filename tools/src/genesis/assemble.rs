@@ -1,7 +1,6 @@
-//! Keeps `genesis new`: the files of all organisations become one genesis.
+//! `genesis new`: assembles the organisations' public files into a genesis.
 //!
-//! Invariant: whoever assembles the same files with the same options and time gets the same network id; an unsound
-//! genesis is not written.
+//! The same files, options and time always give the same network id. An invalid genesis is not written.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,14 +25,14 @@ pub(crate) struct New {
     /// The public file of each organisation.
     #[arg(required = true, value_name = "FILE")]
     organisations: Vec<PathBuf>,
-    /// A namespace and who may write in it: NAME=GRANT,GRANT, where a grant is everyone, role:NAME, organisation:NAME
-    /// or member:NAME.
+    /// A namespace and who may write to it, as NAME=GRANT,GRANT. A grant is everyone, role:NAME, organisation:NAME or
+    /// member:NAME. Can be repeated.
     #[arg(long = "namespace", value_name = "NAME=GRANTS", default_value = "default=everyone")]
     namespaces: Vec<String>,
-    /// Maximum time between a block's timestamp and the expiry of a transaction in it (default 10min).
+    /// Maximum time between a block's timestamp and the expiry of a transaction in it (default: 10min).
     #[arg(long, value_name = "TIME", value_parser = read_duration)]
     max_lifetime: Option<Duration>,
-    /// How many organisations must sign a later change (default: more than half).
+    /// Number of organisations that must approve a membership change (default: more than half).
     #[arg(long, value_name = "N")]
     approvals: Option<u32>,
     /// Disable commit certificates: voters sign none, and the network can never change its membership.
@@ -71,7 +70,10 @@ impl New {
         let time = u64::try_from(time).map_err(|_| Failure::usage("--time is before 1970"))?;
         let document = ceremony::assemble(&self.name, TimeMs(time), &files, namespaces, parameters);
         let genesis = document.validate().map_err(|findings| {
-            Failure::general("unsound", format!("{} is not written:\n{findings}", self.out.display()))
+            Failure::general(
+                "unsound",
+                format!("{} was not written:\n{findings}", self.out.display()),
+            )
         })?;
         document.write(&self.out)?;
         let network = genesis.network_id().to_string();
@@ -79,7 +81,7 @@ impl New {
         let json = json!({"network": network, "file": self.out, "missing": missing});
         output.data(&json, format!("{}: network {network}", self.out.display()))?;
         output.note(format_args!(
-            "each organisation now reads it and runs `quipu genesis sign`: {}",
+            "next, each organisation reviews it and runs `quipu genesis sign`: {}",
             missing.join(", ")
         ));
         Ok(())
@@ -92,7 +94,7 @@ fn namespace(option: &str) -> Result<NamespaceRights, Failure> {
     };
     let (name, grants) = option
         .split_once('=')
-        .ok_or_else(|| wrong(&"is not NAME=GRANT,GRANT"))?;
+        .ok_or_else(|| wrong(&"expected NAME=GRANT,GRANT"))?;
     let grants = grants.split(',').filter(|grant| !grant.is_empty());
     Ok(NamespaceRights {
         name: read_namespace(name).map_err(|problem| wrong(&problem))?,

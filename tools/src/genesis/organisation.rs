@@ -1,6 +1,6 @@
-//! Keeps `genesis organisation`: the public file that an organisation hands over.
+//! `genesis organisation`: writes an organisation's public file.
 //!
-//! Invariant: of key files only the public halves are taken; what is wrong is told before the file is written.
+//! Only the public halves of key files are used. An invalid file is not written.
 
 use std::path::PathBuf;
 
@@ -21,14 +21,14 @@ pub(crate) struct Organisation {
     /// The administrator's public key: 64 hex digits, a public key file (PEM or hex), or a private key file.
     #[arg(long, value_name = "FILE|HEX")]
     administrator: String,
-    /// A member who may send transactions, with optional roles: NAME=KEY or NAME=KEY:ROLE,ROLE, where KEY is given as
-    /// for --administrator.
+    /// A member that may send transactions, with optional roles: NAME=KEY or NAME=KEY:ROLE,ROLE. KEY has the same forms
+    /// as for --administrator. Can be repeated.
     #[arg(long = "member", value_name = "NAME=KEY[:ROLES]")]
     members: Vec<String>,
-    /// The public file of a voting node, as written by `quipu-node init`.
+    /// The public file of a voting node, as written by `quipu-node init`. Can be repeated.
     #[arg(long = "node", value_name = "FILE")]
     nodes: Vec<PathBuf>,
-    /// The public file of a learner, a node that replicates the chain but does not vote.
+    /// The public file of a learner, a node that replicates the chain but does not vote. Can be repeated.
     #[arg(long = "learner", value_name = "FILE")]
     learners: Vec<PathBuf>,
     /// The file to create.
@@ -50,7 +50,7 @@ impl Organisation {
         }
         let findings: Vec<String> = file.check().iter().map(ToString::to_string).collect();
         if !findings.is_empty() {
-            let text = format!("{} is not written:\n{}", self.out.display(), findings.join("\n"));
+            let text = format!("{} was not written:\n{}", self.out.display(), findings.join("\n"));
             return Err(Failure::general("unsound", text));
         }
         file.write(&self.out)?;
@@ -62,8 +62,8 @@ impl Organisation {
             "nodes": file.nodes.len().to_string(),
         });
         let text = format!(
-            "{}: organisation {} with {} members and {} nodes; hand it over to whoever assembles the genesis, or to \
-             an administrator for `quipu organisation add`",
+            "{}: organisation {} with {} members and {} nodes; send the file to the person who assembles \
+                 the genesis, or to an administrator for `quipu organisation add`",
             self.out.display(),
             file.name,
             file.members.len(),
@@ -73,7 +73,7 @@ impl Organisation {
     }
 }
 
-/// Name, key and roles of `NAME=KEY[:ROLE,ROLE]`.
+/// Splits `NAME=KEY[:ROLE,ROLE]` into name, key and roles.
 fn parts(member: &str) -> Result<(&str, &str, Vec<&str>), Failure> {
     let (name, rest) = member.split_once('=').ok_or_else(|| {
         Failure::usage(format!("--member '{member}' is not NAME=KEY or NAME=KEY:ROLE,ROLE"))

@@ -1,4 +1,4 @@
-//! Keeps `genesis show`: who takes part under which rules, for people to read before they sign.
+//! `genesis show`: prints the participants and parameters of a genesis, for review before signing.
 
 use std::path::PathBuf;
 
@@ -23,7 +23,10 @@ impl Show {
     pub(super) fn run(&self, output: Output) -> Result<(), Failure> {
         let document = GenesisDocument::read(&self.file)?;
         let genesis = document.validate().map_err(|findings| {
-            Failure::general("unsound", format!("{} is not sound:\n{findings}", self.file.display()))
+            Failure::general(
+                "unsound",
+                format!("{} is not a valid genesis:\n{findings}", self.file.display()),
+            )
         })?;
         let network = genesis.network_id().to_string();
         let unsigned = super::unsigned(&document);
@@ -63,7 +66,7 @@ impl Show {
     }
 }
 
-/// A membership, as every verb writes it.
+/// The JSON form of a membership, shared by all subcommands.
 pub(crate) fn membership_json(membership: &Membership) -> Value {
     let organisations = membership.organisations.iter();
     let organisations: Vec<Value> = organisations
@@ -91,7 +94,7 @@ pub(crate) fn membership_json(membership: &Membership) -> Value {
     })
 }
 
-/// A node, as every verb writes it.
+/// The JSON form of a node within a membership.
 pub(crate) fn node_json(node: &quipu_ledger::membership::Node) -> Value {
     json!({
         "slot": node.slot.to_string(),
@@ -139,7 +142,7 @@ fn tables(membership: &Membership) -> [Table; 4] {
     [organisations, members, namespaces, nodes]
 }
 
-/// A table without frames: it can be read, and cut by programs.
+/// A table without borders, so that scripts can split its columns.
 pub(crate) fn table(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(header);

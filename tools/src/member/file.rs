@@ -109,7 +109,7 @@ fn conflict(membership: &Membership, lines: &BTreeMap<PublicKey, u64>, member: &
     })
 }
 
-/// An error is the rest of the sentence "line N ...".
+/// Parses one row. An error completes the sentence "line N ...".
 fn read_member(row: Row, folder: &Path) -> Result<Member, String> {
     let mut fields = read_fields(row)?;
     let mut take = |field| fields.remove(field).unwrap_or_default();
@@ -161,7 +161,8 @@ fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, String> {
     Ok(fields)
 }
 
-/// Reads hex digits or a public key file. The file may come from another party, so it cannot open a private key.
+/// Reads hex digits or a public key file. The members file may come from another party, so it is not allowed to refer
+/// to a private key.
 fn read_key(text: &str, folder: &Path) -> Result<PublicKey, String> {
     let path = folder.join(text);
     let key = match text.to_ascii_lowercase().parse::<PublicKey>() {

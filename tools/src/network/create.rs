@@ -1,6 +1,7 @@
-//! Keeps how a development network is made: directories and keys by `quipu-node init`, genesis by the ceremony.
+//! Creation of a development network: node directories and keys from `quipu-node init`, and a signed genesis.
 //!
-//! Invariant: it is staged and moved into place when it is whole, so a directory has a network or none.
+//! The network is built in a staging directory and moved into place when complete, so a directory never has a partial
+//! network.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -20,7 +21,7 @@ use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, GENESIS_FILE};
 /// The public file of a node.
 const PUBLIC_FILE: &str = "node.pub.toml";
 
-/// Makes a network of `nodes` in `dir`. The ports are held until the answer is dropped.
+/// Creates a network of `nodes` nodes in `dir`. Their ports stay reserved until the returned values are dropped.
 pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Port>, Failure> {
     let failed = |error: std::io::Error| Failure::file(dir, "write into", &error);
     let draft = Staging::begin(dir).map_err(failed)?;
@@ -28,8 +29,13 @@ pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Port>
         .map(name)
         .chain([ADMINISTRATOR_KEY_FILE.to_owned(), CLIENT_KEY_FILE.to_owned()]);
     if let Some(taken) = names.map(|name| dir.join(name)).find(|path| path.exists()) {
-        let text = format!("{}: is there already, but no {GENESIS_FILE} beside it", taken.display());
-        return Err(Failure::general("exists", text).hint("choose another directory; nothing is written over"));
+        let text = format!(
+            "{}: already exists, but the directory has no {GENESIS_FILE}",
+            taken.display()
+        );
+        return Err(
+            Failure::general("exists", text).hint("choose another directory; existing files are never overwritten")
+        );
     }
     let mut ports = Vec::new();
     let mut files = Vec::new();
@@ -46,12 +52,12 @@ pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Port>
         document.write(&draft.path().join(&file.name).join(GENESIS_FILE))?;
     }
     document.write(&draft.path().join(GENESIS_FILE))?;
-    // The genesis comes last: whoever sees it sees a whole network.
+    // The genesis is moved last, so its presence means that the network is complete.
     draft.publish(GENESIS_FILE).map_err(failed)?;
     Ok(ports)
 }
 
-/// Takes back a network that never started, so that it can be made again with other ports.
+/// Removes a network that never started, so that it can be created again with other ports.
 pub(super) fn take_back(dir: &Path, nodes: u32) -> Result<(), Failure> {
     let failed = |error: std::io::Error| Failure::file(dir, "clear", &error);
     for name in [GENESIS_FILE, CLIENT_KEY_FILE, ADMINISTRATOR_KEY_FILE] {

@@ -1,6 +1,6 @@
-//! Keeps where a development network stands: its directory and those of its nodes.
+//! The directory layout of a development network.
 //!
-//! Invariant: which nodes there are is read from the genesis, never from the directories that happen to be there.
+//! The list of nodes comes from the genesis, not from the subdirectories that exist.
 
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -23,28 +23,28 @@ pub(super) struct Place {
     pub(super) members: Vec<Member>,
 }
 
-/// A node of it.
+/// A node of a development network.
 #[derive(Clone, Debug)]
 pub(super) struct Member {
     pub(super) slot: Slot,
     pub(super) name: String,
-    /// Where it is reached.
+    /// The node's QUIC address.
     pub(super) address: String,
-    /// Its own directory.
+    /// The node's directory.
     pub(super) dir: PathBuf,
 }
 
 impl Place {
-    /// The network in `dir`.
+    /// Opens the network in `dir`.
     pub(super) fn open(dir: &Path) -> Result<Self, Failure> {
         let file = dir.join(GENESIS_FILE);
         if !file.is_file() {
             return Err(Failure::general(
                 "no_network",
-                format!("{}: there is no {GENESIS_FILE} in it", dir.display()),
+                format!("{}: the directory has no {GENESIS_FILE}", dir.display()),
             )
             .hint(format!(
-                "make a network there with `quipu network up --dir {}`",
+                "create a network there with `quipu network up --dir {}`",
                 dir.display()
             )));
         }
@@ -70,12 +70,12 @@ impl Place {
         })
     }
 
-    /// Lets no other `quipu network` start or stop processes here until the answer is dropped.
+    /// Prevents other `quipu network` commands from starting or stopping nodes until the returned file is dropped.
     pub(super) fn lock(&self) -> Result<File, Failure> {
         lock(&self.dir)
     }
 
-    /// A session as the network's own client.
+    /// Opens a session with the network's `client.key`.
     pub(super) fn session(&self) -> Result<Session, Failure> {
         let global = Global {
             output: crate::output::Format::Text,
@@ -92,7 +92,7 @@ impl Place {
     }
 }
 
-/// Lets no other `quipu network` work in `dir` until the answer is dropped.
+/// Takes the exclusive lock on `dir`, waiting if necessary. It is held until the returned file is dropped.
 pub(super) fn lock(dir: &Path) -> Result<File, Failure> {
     let path = dir.join(LOCK_FILE);
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
@@ -102,7 +102,7 @@ pub(super) fn lock(dir: &Path) -> Result<File, Failure> {
 }
 
 impl Member {
-    /// What it prints.
+    /// The file that receives the node's standard output and standard error.
     pub(super) fn log(&self) -> PathBuf {
         self.dir.join("node.log")
     }
@@ -115,12 +115,12 @@ impl Member {
         self.dir.join("node.pid")
     }
 
-    /// Its process, if it runs.
+    /// The node's process, if it is running.
     pub(super) fn process(&self) -> Result<Option<Process>, Failure> {
         Process::find(&self.pid_file())
     }
 
-    /// Starts it. It outlives this program.
+    /// Starts the node. The process outlives this program.
     pub(super) fn start(&self, program: &Path) -> Result<Child, Failure> {
         Child::start(program, &self.name, &self.dir, &self.log(), &self.pid_file())
     }

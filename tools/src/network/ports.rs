@@ -1,7 +1,7 @@
-//! Keeps the search for free ports, so that several networks run side by side.
+//! Allocation of free ports, so that several development networks can run at once.
 //!
-//! Invariant: a port was free for UDP and TCP when it was chosen, and is held until just before its node starts. Ports
-//! come from below the range that the system gives to clients: a stopped node finds its own port free again.
+//! A port is free for both UDP and TCP when it is chosen, and stays bound until just before its node starts. Ports are
+//! below the ephemeral range, so that no outgoing connection takes the port of a stopped node.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
@@ -9,13 +9,13 @@ use quipu_crypto::random;
 
 use crate::failure::Failure;
 
-/// Where ports are drawn from. Linux gives 32768 and above to clients.
+/// Start of the port range. Linux uses 32768 and above for ephemeral ports.
 const FIRST: u16 = 20_000;
 const COUNT: u16 = 12_000;
-/// How often one is drawn before giving up.
+/// Number of random ports to try before giving up.
 const DRAWS: usize = 1_000;
 
-/// A port that nobody else can take meanwhile.
+/// A port that stays bound for UDP and TCP until it is dropped.
 pub(super) struct Port {
     address: SocketAddr,
     _udp: UdpSocket,
@@ -23,7 +23,7 @@ pub(super) struct Port {
 }
 
 impl Port {
-    /// Takes a free one.
+    /// Reserves a random free port on 127.0.0.1.
     pub(super) fn take() -> Result<Self, Failure> {
         for _ in 0..DRAWS {
             let drawn = u16::from_le_bytes(random::bytes::<2>()?);

@@ -1,7 +1,8 @@
-//! Keeps the processes of nodes: started so that they outlive us, found again by what only they can be.
+//! Node processes of a development network: spawning them so that they outlive this program, and finding them again
+//! through a pid file.
 //!
-//! Invariant: no signal reaches a process but the one that was started: its id is believed only together with its time
-//! of start and the boot of the machine, and the signal goes through a handle that was opened before they were checked.
+//! A signal never reaches an unrelated process that has reused the pid. The pid file also records the process's start
+//! time and the boot id, and signals go through a pidfd that is opened before these are checked.
 
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
@@ -18,7 +19,7 @@ use crate::failure::Failure;
 
 /// The name of the daemon.
 const PROGRAM: &str = "quipu-node";
-/// Where its path may stand.
+/// The environment variable that overrides the daemon's path.
 const VARIABLE: &str = "QUIPU_NODE_BIN";
 
 /// A node that was started by this program.
@@ -26,7 +27,7 @@ pub(super) struct Child {
     pub(super) name: String,
     process: std::process::Child,
     log: PathBuf,
-    /// Where in the log it began.
+    /// The length of the log when the node was started.
     from: u64,
 }
 
@@ -36,7 +37,7 @@ pub(super) struct Process {
     handle: OwnedFd,
 }
 
-/// The daemon's program: as the variable says, beside this program, or on the path.
+/// Finds `quipu-node`: at `QUIPU_NODE_BIN`, next to this program, or on the `PATH`.
 pub(super) fn program() -> Result<PathBuf, Failure> {
     if let Some(path) = std::env::var_os(VARIABLE).map(PathBuf::from) {
         if path.is_file() {
@@ -44,7 +45,7 @@ pub(super) fn program() -> Result<PathBuf, Failure> {
         }
         return Err(Failure::general(
             "no_program",
-            format!("{VARIABLE} names {}, but there is no such file", path.display()),
+            format!("{VARIABLE} is set to {}, but there is no such file", path.display()),
         ));
     }
     let beside = std::env::current_exe()
@@ -59,15 +60,15 @@ pub(super) fn program() -> Result<PathBuf, Failure> {
         .ok_or_else(|| {
             Failure::general(
                 "no_program",
-                format!("{PROGRAM} is neither beside quipu nor on the PATH"),
+                format!("{PROGRAM} was not found next to quipu or on the PATH"),
             )
             .hint(format!(
-                "build it with `cargo build --release`, or name it in {VARIABLE}"
+                "build it with `cargo build --release`, or set {VARIABLE} to its path"
             ))
         })
 }
 
-/// Runs the daemon for a short task; its messages become the failure's.
+/// Runs a short `quipu-node` subcommand. If it fails, the error includes its standard error.
 pub(super) fn ask(program: &Path, arguments: &[&std::ffi::OsStr]) -> Result<(), Failure> {
     let output = Command::new(program)
         .args(arguments)
@@ -105,7 +106,7 @@ impl Child {
         };
         let (out, err) = open().map_err(|error: std::io::Error| Failure::file(log, "open", &error))?;
         let from = out.metadata().map_or(0, |metadata| metadata.len());
-        // A group of its own: a Ctrl-C in our terminal is ours to handle, and our end is not the node's.
+        // Use a separate process group, so that Ctrl-C reaches only this program and the node can outlive it.
         let process = command
             .env_remove("QUIPU_NODE_PASSPHRASE")
             .stdin(Stdio::null())
@@ -121,7 +122,8 @@ impl Child {
             log: log.to_owned(),
             from,
         };
-        // A child that is not waited for keeps its entry, so the mark is there even if it has ended already.
+        // The child has not been reaped, so its pid cannot have been reused. If it has already exited, the fingerprint
+        // is empty and matches no process.
         let mark = mark(pid).unwrap_or_default();
         let draft = pid_file.with_extension("pid.new");
         let _leftover = fs::remove_file(&draft);
@@ -131,23 +133,23 @@ impl Child {
         Ok(child)
     }
 
-    /// Its end, where it has ended: what it said last.
+    /// If the node has exited, returns an error with the end of its log.
     pub(super) fn ended(&mut self) -> Option<Failure> {
         let status = self.process.try_wait().ok().flatten()?;
         let text = format!(
-            "{} has ended ({status}); the end of its log:\n{}",
+            "{} has exited ({status}); the end of its log:\n{}",
             self.name,
             tail(&self.said())
         );
-        Some(Failure::general("node_ended", text).hint(format!("all of it is in {}", self.log.display())))
+        Some(Failure::general("node_ended", text).hint(format!("the full log is in {}", self.log.display())))
     }
 
-    /// Whether it said that another process, perhaps one that is just ending, still holds its directory.
+    /// Whether the node reported that its directory is locked by another process, which may be about to exit.
     pub(super) fn found_directory_in_use(&self) -> bool {
         String::from_utf8_lossy(&self.said()).contains("is in use by another process")
     }
 
-    /// The end of what it, and none before it, has written into the log.
+    /// The last 4 KiB of the log, without the output of earlier runs.
     fn said(&self) -> Vec<u8> {
         let read = || {
             let mut log = fs::File::open(&self.log)?;
@@ -161,7 +163,7 @@ impl Child {
     }
 }
 
-/// The last lines of what was written.
+/// The last six lines of `bytes`, indented.
 fn tail(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let lines: Vec<&str> = text.lines().collect();
@@ -173,7 +175,7 @@ fn tail(bytes: &[u8]) -> String {
 }
 
 impl Process {
-    /// The process that a pid file names, if it still runs.
+    /// The process recorded in a pid file, if it is still running.
     pub(super) fn find(pid_file: &Path) -> Result<Option<Self>, Failure> {
         let text = match fs::read_to_string(pid_file) {
             Ok(text) => text,
@@ -192,7 +194,7 @@ impl Process {
         let Ok(handle) = pidfd_open(id, PidfdFlags::empty()) else {
             return Ok(None);
         };
-        // Checked after the handle is open: it cannot pass to a later process of the same id.
+        // Check after opening the pidfd, which cannot come to refer to a later process with the same pid.
         if mark(pid).as_deref() != Some(expected) {
             return Ok(None);
         }
@@ -203,7 +205,7 @@ impl Process {
         self.pid
     }
 
-    /// Asks it to stop, or kills it.
+    /// Sends SIGTERM, or SIGKILL if `kill` is set.
     pub(super) fn signal(&self, kill: bool) -> Result<(), Failure> {
         let signal = if kill { Signal::KILL } else { Signal::TERM };
         match pidfd_send_signal(&self.handle, signal) {
@@ -215,7 +217,7 @@ impl Process {
         }
     }
 
-    /// Waits for its end, with all its threads and files; whether it came.
+    /// Waits up to `wait` for the process to exit with all its threads and files. Returns whether it did.
     pub(super) fn ends_within(&self, wait: Duration) -> bool {
         let begun = Instant::now();
         loop {
@@ -230,10 +232,10 @@ impl Process {
     }
 }
 
-/// What tells a running process from every other: its start in clock ticks, and the boot. None for one that has ended.
+/// Identifies a process across pid reuse, by its start time in clock ticks and the boot id. `None` if it has exited.
 fn mark(pid: u32) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The second field is the program's name in parentheses and may hold anything.
+    // The second field is the program's name in parentheses and may contain any character.
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_whitespace();
     if matches!(fields.next()?, "Z" | "X") {

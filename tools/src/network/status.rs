@@ -1,6 +1,7 @@
-//! Keeps `network status`: where each node stands, as the node itself says it.
+//! `network status`: the status that each node reports about itself.
 //!
-//! Invariant: a node that does not answer delays the answer about the others by two seconds at most, and is shown.
+//! Nodes are queried concurrently, so unresponsive ones delay that step by one timeout (2 seconds by default). They are
+//! still listed.
 
 use std::time::Duration;
 
@@ -22,25 +23,25 @@ use crate::output::Output;
 use crate::scar;
 use crate::session::{CLIENT_KEY_FILE, Session};
 
-/// How long a node may take to say where it stands.
+/// Default timeout of a status request.
 const ASK: Duration = Duration::from_secs(2);
-/// And one in a folder of this machine that this program does not run: it has most likely stopped.
+/// Timeout for a local node without a known process, which has most likely stopped.
 const ASK_HERE: Duration = Duration::from_millis(500);
 
-/// What is known of a network.
+/// The status of all nodes of a network.
 pub(super) struct State {
     network: String,
     nodes: Vec<NodeState>,
-    /// Where the chain was recovered, as far as a node says so.
+    /// The forced recoveries in the chain, as reported by a node.
     recoveries: Vec<Recovered>,
 }
 
-/// What is known of a node.
+/// One node's row in the status.
 pub(super) struct NodeState {
     slot: Slot,
     name: String,
     address: String,
-    /// Where it stands on this machine; none where it runs elsewhere.
+    /// The node's directory on this machine. `None` for a remote node.
     here: Option<Member>,
     pid: Option<u32>,
     status: Option<NodeStatus>,
@@ -74,7 +75,8 @@ pub(super) fn show(place: &Place, output: Output) -> Result<(), Failure> {
     State::of(place)?.ask_all(&session, output)?.write(output)
 }
 
-/// Shows a development network after stopping nodes. If none is left, further questions would only time out.
+/// Shows a development network after stopping nodes. If none is left running, skips the requests that would only time
+/// out.
 pub(super) fn show_after_stop(place: &Place, output: Output) -> Result<(), Failure> {
     let mut state = State::of(place)?;
     if state.nodes.iter().all(|node| node.pid.is_none()) {
@@ -88,7 +90,7 @@ pub(super) fn show_after_stop(place: &Place, output: Output) -> Result<(), Failu
 }
 
 impl State {
-    /// What can be seen without asking.
+    /// Builds the status from the genesis and the pid files, without contacting any node.
     pub(super) fn of(place: &Place) -> Result<Self, Failure> {
         let mut nodes = Vec::new();
         for member in &place.members {
@@ -108,7 +110,7 @@ impl State {
         })
     }
 
-    /// Asks everybody who takes part now, also those who came after the founders.
+    /// Queries all nodes of the active membership, including those that joined after the genesis.
     fn ask_all(mut self, session: &Session, output: Output) -> Result<Self, Failure> {
         session.run(async {
             let wait = session.timeout.unwrap_or(ASK);
@@ -122,7 +124,7 @@ impl State {
                 }
             }
             let asked = self.ask_within(&client, session.timeout).await;
-            // Shown beside what is certified; without anybody to ask, nothing is.
+            // Forced recoveries qualify the certified heights. They are omitted if no node responds.
             if let Ok(answer) = client.call(Call::Block { height: None }, wait).await
                 && let Ok((Some(last), _)) = crate::block::read(answer)
             {
@@ -134,7 +136,8 @@ impl State {
         })
     }
 
-    /// Asks every node, all at once: one that this program does not run, a service manager or a container may.
+    /// Queries all nodes concurrently, also those without a known process: a service manager or a container may be
+    /// running them.
     pub(super) async fn ask(&mut self, client: &Client) -> Result<(), Failure> {
         self.ask_within(client, None).await
     }
@@ -156,7 +159,7 @@ impl State {
         Ok(())
     }
 
-    /// Whether a leader is known to every node that runs, and leads.
+    /// Whether all running nodes agree on a leader, and that node reports itself as the leader.
     pub(super) fn has_leader(&self) -> bool {
         let running = self.nodes.iter().filter(|node| node.pid.is_some());
         let known = running.map(|node| node.status.as_ref().and_then(|status| status.leader));
@@ -174,8 +177,8 @@ impl State {
         self.nodes.iter().any(|node| node.name == name && node.status.is_some())
     }
 
-    /// Whether a node has executed what the leader had committed when this was first asked; without a leader nobody
-    /// can.
+    /// Whether the node has executed up to `aim`, which the first call sets to the leader's commit height. Always true
+    /// if there is no leader, because the node cannot catch up then.
     pub(super) fn has_caught_up(&self, name: &str, aim: &mut Option<Height>) -> bool {
         let status = |wanted: &dyn Fn(&NodeState) -> bool| {
             let node = self.nodes.iter().find(|node| wanted(node));
@@ -195,7 +198,7 @@ impl State {
         output.data(&json, self.text() + &scar::lines(&self.recoveries) + &self.accused())
     }
 
-    /// Who has lied, and which node can prove it.
+    /// One line per reported misbehaviour, with the node that has the evidence.
     fn accused(&self) -> String {
         let of = |node: &NodeState| {
             let accused = node.status.iter().flat_map(|status| &status.accused);
@@ -239,7 +242,7 @@ impl State {
 }
 
 impl NodeState {
-    /// One that does not run on this machine, as far as is known.
+    /// A node that is not known to run on this machine.
     fn elsewhere(node: &Node) -> Self {
         Self {
             slot: node.slot,
@@ -251,7 +254,7 @@ impl NodeState {
         }
     }
 
-    /// Where its API and its explorer are, as its configuration says.
+    /// The URL of the node's HTTP API and explorer, from its configuration.
     fn http(&self) -> Option<String> {
         let config = ConfigFile::read(&self.here.as_ref()?.dir).ok()?;
         config.http.map(|http| http.url())
@@ -265,7 +268,7 @@ impl NodeState {
         }
     }
 
-    /// Its role, and what an operator must do something about.
+    /// The node's role, followed by any problems and its sync progress.
     fn shown_role(&self) -> String {
         let mut notes = self.status.as_ref().map(hindrances).unwrap_or_default();
         notes.extend(
@@ -306,7 +309,7 @@ impl NodeState {
     }
 }
 
-/// Why a node that answers is not ready to do all that its role asks, in words.
+/// The reasons why a responding node cannot fully perform its role.
 fn hindrances(status: &NodeStatus) -> Vec<String> {
     let mut found = Vec::new();
     if status.disk.full {
@@ -323,7 +326,7 @@ fn hindrances(status: &NodeStatus) -> Vec<String> {
     found
 }
 
-/// What a node still fetches that it did not see, in words.
+/// The progress of state sync or backfill, as text.
 fn arriving_text(Arriving { step, done, total }: Arriving) -> String {
     match done.saturating_mul(100).checked_div(total) {
         Some(percent) => format!("fetches {} {percent} %", step.name()),

@@ -1,6 +1,6 @@
-//! Keeps `network up`: a network made where there is none, started where there is one, and shown once it has a leader.
+//! `network up`: creates a development network if necessary, starts it, and prints its status once it has a leader.
 //!
-//! Invariant: without `--detach`, the nodes stop with this program; with it, they outlive it.
+//! Without `--detach`, the nodes stop when this program does.
 
 use std::fs;
 use std::path::Path;
@@ -19,13 +19,13 @@ use crate::output::Output;
 use crate::progress::Progress;
 use crate::session::{GENESIS_FILE, block_on};
 
-/// How often a network is made anew where another program took a port in the last moment.
+/// Number of attempts to create a network, in case another program takes a port just before a node binds it.
 const TRIES: usize = 4;
-/// How long a node is started again that finds its directory in use: a process that was killed takes a moment to end.
+/// How long to keep restarting a node whose directory is locked. A killed process takes a moment to release it.
 const RETRY: Duration = Duration::from_secs(3);
-/// Pause before that.
+/// Delay before each such restart.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// Most nodes of a development network.
+/// Maximum number of nodes in a development network.
 const MAX_NODES: i64 = 16;
 
 /// Create a network in a directory, or start the existing one, and wait until it has a leader.
@@ -33,7 +33,7 @@ const MAX_NODES: i64 = 16;
 pub(crate) struct Up {
     #[command(flatten)]
     dir: Dir,
-    /// Number of nodes in a new network (default 3).
+    /// Number of nodes in a new network, from 1 to 16 (default: 3).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MAX_NODES))]
     nodes: Option<u32>,
     /// Leave the nodes running in the background; otherwise they stop when you end this command with Ctrl-C.
@@ -44,7 +44,7 @@ pub(crate) struct Up {
 impl Up {
     pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         let dir = self.dir.path(global)?;
-        fs::create_dir_all(&dir).map_err(|error| Failure::file(&dir, "make", &error))?;
+        fs::create_dir_all(&dir).map_err(|error| Failure::file(&dir, "create", &error))?;
         let program = process::program()?;
         let wait = global.timeout.unwrap_or(START_WAIT);
         let mut tries = 0_usize;
@@ -72,10 +72,10 @@ impl Up {
         if self.detach {
             return Ok(());
         }
-        output.note("the nodes run until Ctrl-C");
+        output.note("the nodes are running; press Ctrl-C to stop them");
         let stayed = block_on(stay(children, output));
         down(&place, output)?;
-        output.note("all nodes have stopped; their data stay");
+        output.note("all nodes have stopped; their data is kept");
         stayed
     }
 
@@ -83,7 +83,7 @@ impl Up {
         self.nodes.unwrap_or(3)
     }
 
-    /// Makes the network where there is none, and starts what does not run.
+    /// Creates the network if it does not exist, and starts the nodes that are not running.
     fn start(&self, dir: &Path, program: &Path) -> Result<(Place, Vec<Child>), Failure> {
         let _lock = lock(dir)?;
         let genesis = dir.join(GENESIS_FILE);
@@ -96,7 +96,7 @@ impl Up {
         let there = place.members.len();
         if let Some(wanted) = self.nodes.filter(|wanted| usize::try_from(*wanted) != Ok(there)) {
             let text = format!("the network in {} has {there} nodes, not {wanted}", dir.display());
-            return Err(Failure::usage(text).hint("leave --nodes away, or choose another directory"));
+            return Err(Failure::usage(text).hint("omit --nodes, or choose another directory"));
         }
         drop(ports);
         let mut children = Vec::new();
@@ -109,7 +109,7 @@ impl Up {
     }
 }
 
-/// Waits until the network is as wanted, or a child ends, or the time is over.
+/// Polls the nodes until `wanted` is true. Fails if a child exits or `wait` elapses.
 pub(super) fn wait_for(
     place: &Place,
     wait: Duration,
@@ -141,16 +141,15 @@ pub(super) fn wait_for(
             }
             if begun.elapsed() > wait {
                 let text = format!("the network in {} is not ready after {wait:?}", place.dir.display());
-                return Err(Failure::new(Exit::Unavailable, "not_ready", text).hint(
-                    "a majority of the nodes must run; look into node.log of each, or wait longer with --timeout",
-                ));
+                return Err(Failure::new(Exit::Unavailable, "not_ready", text)
+                    .hint("a majority of the nodes must be running; see each node's node.log, or increase --timeout"));
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     })
 }
 
-/// Stays until a signal comes, and tells of nodes that end meanwhile.
+/// Waits for SIGINT, SIGTERM or SIGHUP, and reports nodes that exit in the meantime.
 async fn stay(mut children: Vec<Child>, output: Output) -> Result<(), Failure> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

@@ -1,6 +1,6 @@
-//! Keeps `receipt get`: asks for a receipt until there is one, checks it, and writes it into a file.
+//! `receipt get`: waits for a receipt, verifies it and writes it to a file.
 //!
-//! Invariant: what is written was verified here, with the genesis that the command line names: no node is believed.
+//! The node is not trusted: the receipt is verified against the user's genesis before it is written.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(crate) struct Get {
     /// Use the newest certificate instead of the first that covers the transaction.
     #[arg(long)]
     newest: bool,
-    /// Require a certified block that is at most this old, for verifiers that use --max-age. Implies --newest. A quiet
+    /// Require a certified block that is at most this old, for verifiers that use --max-age. Implies --newest. An idle
     /// network is asked for a fresh block.
     #[arg(long, value_name = "TIME", value_parser = read_duration)]
     max_age: Option<Duration>,
@@ -50,7 +50,7 @@ impl Get {
         let fetch = async |wait| self.verify(&session, self.ask(&session, wait).await?);
         let (proven, bytes) = session
             .run(certified::fetch_fresh(&session, self.max_age, wait, fetch))?
-            .map_err(|fault| certified::refused("what the node sent", "receipt", &fault))?;
+            .map_err(|fault| certified::refused("the node's response", "receipt", &fault))?;
         let path = self
             .out
             .clone()
@@ -69,7 +69,7 @@ impl Get {
         let receipt = Receipt::decode(&bytes).map_err(|error| {
             Failure::general(
                 "protocol",
-                format!("the node sent something that is no receipt: {error}"),
+                format!("the node sent a receipt that cannot be decoded: {error}"),
             )
         })?;
         let verdict = receipt.verify(&session.genesis.block(), &certified::demands(self.trust, self.max_age));
@@ -86,9 +86,9 @@ impl Get {
         match certified::ask(session, call, wait, &format!("transaction {id}")).await? {
             Answer::Proof { receipt } => Ok(receipt.into_vec()),
             Answer::NotFound { height } => {
-                let text = format!("transaction {id} is in no block up to {height}");
+                let text = format!("transaction {id} is not in any block up to {height}");
                 Err(Failure::new(Exit::NotFound, "not_found", text)
-                    .hint("`quipu tx show` tells whether it may still come"))
+                    .hint("`quipu tx show` shows whether it can still be executed"))
             }
             other => Err(unexpected(&other)),
         }

@@ -1,7 +1,6 @@
-//! Keeps `receipt verify`: a receipt from a file against a genesis, without any network.
+//! `receipt verify`: offline verification of a receipt file against a genesis.
 //!
-//! Invariant: exit 0 only where everything was proven that was demanded. The clock of this machine decides nothing but
-//! `--max-age`.
+//! The command succeeds only if every requirement is proven. The local clock is used only for `--max-age`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -72,18 +71,18 @@ impl Verify {
         }
     }
 
-    /// Whether a true receipt is of the transaction and the outcome that were asked for.
+    /// Checks a valid receipt against `--id` and `--applied`. Returns the error code and message if it does not match.
     fn demand(&self, proven: &Proven) -> Result<(), (&'static str, String)> {
         let id = proven.transaction.id();
         if self.id.is_some_and(|wanted| wanted != id.0) {
             return Err((
                 "another_transaction",
-                format!("the receipt is true, but of transaction {id}"),
+                format!("the receipt is valid, but for transaction {id}"),
             ));
         }
         match proven.outcome {
             Outcome::Failed(reason) if self.applied || self.document.is_some() => {
-                let why = format!("the receipt is true, but transaction {id} had no effect: {reason}");
+                let why = format!("the receipt is valid, but transaction {id} had no effect: {reason}");
                 Err(("not_applied", why))
             }
             _ => Ok(()),

@@ -1,7 +1,8 @@
-//! Keeps `verify --against`: what came of comparing with another copy or a node, in words and JSON, and the evidence.
+//! `verify --against`: reports the comparison of two chains and writes the evidence. The comparison itself is in
+//! `quipu_ledger::verify`.
 //!
-//! Invariants: whoever is named has signed both ways, and the evidence shows it to everybody; that a chain goes on
-//! further, or had blocks that never became final, is no finding. Leaves the comparison to `quipu_ledger::verify`.
+//! A node is accused only if it signed conflicting statements, with evidence that anyone can check. A longer chain, or
+//! blocks that never became final, are not findings.
 
 use std::path::{Path, PathBuf};
 
@@ -16,34 +17,34 @@ use crate::failure::{Exit, Failure};
 use crate::output::Output;
 use crate::value::time_text;
 
-/// Two chains beside each other.
+/// The result of reading two chains together, before the first one has been verified.
 pub(super) struct Pair<'p> {
     ours: &'p Place,
-    /// What the other one is called.
+    /// The display name of the other chain.
     name: String,
-    /// The other one by itself, by its headers.
+    /// The header-level verification of the other chain.
     report: Report,
     comparison: Comparison,
 }
 
-/// What was found out about another chain.
+/// The complete result of a comparison.
 pub(super) struct Compared {
     name: String,
     report: Report,
     comparison: Comparison,
-    /// Both chains have final blocks above the last common one.
+    /// Set if both chains have final blocks above their last common block.
     conflict: Option<Finding>,
     liars: Vec<Liar>,
 }
 
-/// A node that has signed both ways.
+/// A node that has signed conflicting statements.
 struct Liar {
     guilty: Guilty,
-    /// Where the evidence lies, if it was wanted.
+    /// The evidence file, if `--evidence` was given.
     file: Option<PathBuf>,
 }
 
-/// Reads two chains together, and verifies the other one by its headers.
+/// Compares two chains, and verifies the headers of `other`.
 pub(super) fn compare<'p>(
     ours: &'p Place,
     other: &Place,
@@ -72,7 +73,8 @@ pub(super) fn compare<'p>(
 }
 
 impl Liar {
-    /// Those whose lies are proven to whoever has the genesis; the copy in `dir` may have to show whose key it was.
+    /// Finds the misbehaviour that can be proven to anyone with the genesis, and writes the evidence to `evidence`. The
+    /// copy in `dir` may be needed to prove which node had a key.
     fn of(
         comparison: &Comparison,
         genesis: &Block,
@@ -86,7 +88,7 @@ impl Liar {
             };
             let name = format!("evidence-{}-{}", guilty.slot, guilty.said.code());
             let file = evidence.map(|into| into.join(name));
-            // One for each kind of lie: the first says enough.
+            // One piece of evidence per node and kind of misbehaviour is enough.
             if liars.iter().any(|known| known.is_of(&guilty)) {
                 continue;
             }
@@ -115,7 +117,8 @@ impl Liar {
 }
 
 impl Compared {
-    /// What follows, now that ours is verified as well; evidence goes into the directory `evidence`.
+    /// Completes the comparison with the report on the first chain, and writes any evidence to the directory
+    /// `evidence`.
     pub(super) fn of(pair: Pair<'_>, ours: &Report, genesis: &Block, evidence: Option<&Path>) -> Result<Self, Failure> {
         let Pair {
             name,
@@ -136,25 +139,28 @@ impl Compared {
         })
     }
 
-    /// The failure that the first thing is which is wrong: between the two, or with the other one.
+    /// Fails on the first of: a conflict between the chains, a finding in the other chain, or proven misbehaviour.
     pub(super) fn verdict(&self) -> Result<(), Failure> {
         let (finding, hint) = match (&self.conflict, self.report.findings.first()) {
             (Some(finding), _) => (
                 finding,
-                "one of the two histories is false: ask the other organisations for theirs",
+                "one of the two chains is forged: compare with the other organisations' copies",
             ),
-            (None, Some(finding)) => (finding, "that is no word against this copy: compare with another one"),
+            (None, Some(finding)) => (
+                finding,
+                "the problem is in the other source, not in this copy: compare with a different one",
+            ),
             (None, None) => return self.liars.first().map_or(Ok(()), |liar| Err(self.lied(liar))),
         };
         let text = format!("comparing with {} failed: {finding}", self.name);
         Err(Failure::new(Exit::Verification, "verification_failed", text).hint(hint))
     }
 
-    /// That somebody has signed two histories is worth an alarm, whichever of them is the true one.
+    /// Equivocation is an error regardless of which chain is the real one.
     fn lied(&self, Liar { guilty, .. }: &Liar) -> Failure {
-        let text = format!("comparing with {} has shown a lie: {guilty}", self.name);
+        let text = format!("comparing with {} revealed misbehaviour: {guilty}", self.name);
         Failure::new(Exit::Verification, "lie", text)
-            .hint("the evidence convinces whoever has the genesis: give it to the other organisations")
+            .hint("send the evidence to the other organisations; anyone with the genesis can verify it")
     }
 
     pub(super) fn json(&self) -> Value {
@@ -184,7 +190,7 @@ impl Compared {
         })
     }
 
-    /// How this chain stands to the other one.
+    /// How this chain relates to the other one.
     const fn relation(&self) -> &'static str {
         match (&self.comparison.ours, &self.comparison.theirs) {
             (None, None) => "same",
@@ -194,7 +200,7 @@ impl Compared {
         }
     }
 
-    /// For people, below the report on this chain, which is `ours`.
+    /// The text that follows the report `ours` on this chain.
     pub(super) fn text(&self, ours: &Report) -> String {
         let Comparison {
             common,
@@ -223,7 +229,7 @@ impl Compared {
         for Liar { guilty, file } in &self.liars {
             text.push_str(&format!("\nproven        {guilty}"));
             let file = file.as_ref().map(|file| file.display().to_string());
-            let evidence = file.unwrap_or_else(|| "not written: name a directory with --evidence".to_owned());
+            let evidence = file.unwrap_or_else(|| "not written: pass a directory with --evidence".to_owned());
             text.push_str(&format!("\nevidence      {evidence}"));
         }
         for finding in self.conflict.iter().chain(&self.report.findings) {
@@ -233,14 +239,14 @@ impl Compared {
     }
 }
 
-/// The first block of one side of a fork, and how much of that side is final.
+/// Describes the first block on one side of a fork, and how much of that side is final.
 fn side(first: &First, report: &Report) -> String {
     let First { id, proposer, time } = first;
     let last = report.certified.max(Some(report.committed));
     let last = last.filter(|last| *last >= id.height);
     let how = match (last, report.certified) {
         (Some(last), Some(certified)) if certified >= last => format!("certified up to block {last}"),
-        (Some(last), _) => format!("said to be final up to block {last}"),
+        (Some(last), _) => format!("reported as final up to block {last}"),
         (None, _) => "none of these blocks is known to be final".to_owned(),
     };
     let time = time_text(*time);

@@ -1,7 +1,7 @@
-//! Keeps where a chain may be that is verified or compared: in a directory, in an export, or at a running node.
+//! The source of a chain to verify or compare: a directory, an export or a running node.
 //!
-//! Invariant: a node is known by the key that the genesis or the user names, so nobody else can answer for it. Leaves
-//! reading its chain to `remote`.
+//! A node is authenticated by the key from the genesis or from the user, so that no other party can respond in its
+//! place.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -20,17 +20,17 @@ use super::remote::Remote;
 use crate::failure::{Exit, Failure};
 use crate::value::read_contact;
 
-/// A chain that somebody has.
+/// Where a chain is read from.
 pub(super) enum Place {
     /// A copy on this machine.
     Copy(PathBuf),
-    /// A file, or a pipe.
+    /// An export in a file or a pipe.
     Export(PathBuf),
     /// A running node.
     Node(Endpoint),
 }
 
-/// Who asks nodes, and how long for each answer.
+/// The key, request timeout and seed nodes used to query running nodes.
 pub(super) struct Asker {
     pub(super) key: SecretKey,
     pub(super) wait: Duration,
@@ -38,7 +38,7 @@ pub(super) struct Asker {
 }
 
 impl Place {
-    /// What `text` names: a directory or a file; or a node, as the genesis or a contact has it.
+    /// Resolves `text` to a directory, a file, a node name in the genesis, or `KEY@HOST:PORT`, in that order.
     pub(super) fn find(text: &str, genesis: &Genesis) -> Result<Self, Failure> {
         let path = PathBuf::from(text);
         let mut nodes = genesis.membership().nodes.iter();
@@ -48,15 +48,16 @@ impl Place {
             Some(node) => Self::Node(node.into()),
             None => {
                 let contact = read_contact(text).map_err(|_| {
-                    let what = format!("{text} is neither a directory nor a file here, nor a node of the genesis");
-                    Failure::general("no_store", what).hint("a node that came later is KEY@HOST:PORT")
+                    let what = format!("{text} is not a directory, a file or the name of a node in the genesis");
+                    Failure::general("no_store", what)
+                        .hint("specify a node that joined after the genesis as KEY@HOST:PORT")
                 })?;
                 Self::Node(contact.endpoint())
             }
         })
     }
 
-    /// Lets `use_it` read the chain, as far as verification at `level` looks at it.
+    /// Calls `use_it` with a reader for the parts of the chain that verification at `level` needs.
     pub(super) fn read<T>(
         &self,
         genesis: &Block,
@@ -87,7 +88,7 @@ impl Place {
     fn damaged(&self, finding: &Finding) -> Failure {
         let text = format!("{self} cannot be read as a chain: {finding}");
         Failure::new(Exit::Verification, "verification_failed", text)
-            .hint("verify it by itself, to see what is left of it")
+            .hint("verify it on its own to see how much of it is intact")
     }
 }
 

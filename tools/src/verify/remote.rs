@@ -1,9 +1,9 @@
-//! Keeps how the chain of a running node is read: headers in long runs under a certificate, whole blocks where that is
-//! not enough.
+//! Reads the chain of a running node for verification: certified header batches if those are enough, and whole blocks
+//! otherwise.
 //!
-//! Invariants: it fetches while others verify, and is never more than some answers ahead, so memory does not grow with
-//! the chain; that the network fails is no finding about the node. Nothing that comes is believed here: verification
-//! judges all of it.
+//! Fetching runs concurrently with verification through a bounded channel, so memory use does not grow with the chain.
+//! A network failure is reported as an error, not as a finding against the node. The data is untrusted: the verifier
+//! checks all of it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,12 +21,12 @@ use super::place::Asker;
 use crate::failure::Failure;
 use crate::session::{known_network, runtime, unexpected};
 
-/// Blocks that are asked for at once.
+/// Number of blocks requested concurrently.
 const AT_ONCE: u64 = 16;
-/// Answers that wait to be verified.
+/// Maximum number of fetched batches waiting to be verified.
 const AHEAD: usize = 2;
 
-/// The chain of a node, at least up to the last block that it has executed when this is made.
+/// The chain of a running node, at least up to the last block that it had executed when this was opened.
 pub(super) struct Remote {
     runtime: Runtime,
     node: Node,
@@ -36,7 +36,7 @@ pub(super) struct Remote {
     failed: Option<Failure>,
 }
 
-/// Whom to ask.
+/// A client for the node whose chain is read.
 #[derive(Clone)]
 struct Node {
     client: Client,
@@ -45,10 +45,11 @@ struct Node {
 }
 
 impl Remote {
-    /// Begins to fetch what verification at `level` looks at.
+    /// Starts fetching the data that verification at `level` needs.
     pub(super) fn open(endpoint: Endpoint, genesis: &Block, asker: &Asker, level: Level) -> Result<Self, Failure> {
         let runtime = runtime()?;
-        // A contact has no slot, and keeps the key that the user gave. A node of the genesis may have rotated its key.
+        // A node given as KEY@HOST:PORT has no slot and must present that key. A node from the genesis may have rotated
+        // its key.
         let client = if endpoint.slot == Slot::ZERO {
             Client::new(vec![endpoint.clone()], &asker.key, ClientSettings::default())?
         } else {
@@ -73,7 +74,7 @@ impl Remote {
         })
     }
 
-    /// Takes leave of the node. Fails where not all that was asked for has come.
+    /// Closes the connection. Fails if a request failed.
     pub(super) fn close(self) -> Result<(), Failure> {
         self.runtime.block_on(self.node.client.close());
         self.runtime.shutdown_background();
@@ -105,7 +106,7 @@ impl Source for Remote {
         self.last.next().get()
     }
 
-    /// Nodes execute what is committed, and nothing else.
+    /// A node executes only committed blocks.
     fn committed(&self) -> Height {
         self.last
     }
@@ -116,7 +117,7 @@ impl Source for Remote {
             place: Place::Height(end),
             kind: "truncated",
             detail: format!(
-                "the node does not hand it over, but says that it has executed block {}",
+                "the node does not serve this block, but reports that it has executed block {}",
                 self.last
             ),
         });
@@ -139,7 +140,7 @@ impl Node {
         }
     }
 
-    /// Sends all blocks up to `last`, in order, until nobody wants them any more.
+    /// Sends all blocks up to `last` to the channel, in order. Stops on an error or if the receiver is dropped.
     async fn fetch(self, last: Height, level: Level, send: Sender<Result<Vec<RawBlock>, Failure>>) {
         let mut next = Height::ZERO;
         let mut certified = level == Level::Headers;
@@ -164,7 +165,8 @@ impl Node {
         }
     }
 
-    /// Headers up to one that a majority has signed for; none where it has for none of the next ones.
+    /// Fetches a batch of headers from `first` that ends in a certified one. Empty if the node has no certificate for
+    /// the next headers.
     async fn headers(&self, first: Height) -> Result<Vec<RawBlock>, Failure> {
         let run = match self.call(Call::Supply(SupplyCall::Headers { first })).await? {
             Answer::Supply(Supply::Headers(run)) => run,
@@ -176,7 +178,8 @@ impl Node {
         let mut blocks = Vec::with_capacity(links.len());
         for (height, link) in (first.get()..).map(Height).zip(links) {
             let link = bare(link);
-            // Who was elected, the votes in the block say: without them the certificate must do.
+            // The votes in an opening block prove the election. If the block is unavailable, the certificate has to
+            // suffice.
             let opens = link.body.is_none() && !link.is_of_transactions();
             let voted = if opens {
                 self.block(height).await.ok().flatten()
@@ -213,8 +216,12 @@ impl Node {
             other => return Err(unexpected(&other)),
         };
         let block = bytes.map(|bytes| RawBlock::decode(&bytes)).transpose();
-        block
-            .map_err(|error| Failure::general("protocol", format!("the node sent something that is no block: {error}")))
+        block.map_err(|error| {
+            Failure::general(
+                "protocol",
+                format!("the node sent a block that cannot be decoded: {error}"),
+            )
+        })
     }
 }
 
