@@ -24,8 +24,9 @@ use crate::value::time_text;
 const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
 
 /// Advice for an error of the operating system while a store is read or written.
-pub(crate) const ENVIRONMENT_HINT: &str = "this does not indicate corrupt data; check the limit on open files (`ulimit -n`), free memory and disk \
-     space, file permissions and the disk, then try again";
+pub(crate) const ENVIRONMENT_HINT: &str = "this is a problem of the system, not of the data; check the limit on \
+                                           open files (`ulimit -n`), free memory and disk space, file permissions and \
+                                           the disk, then try again";
 
 /// The category of an error, which determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

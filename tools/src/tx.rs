@@ -1,7 +1,7 @@
-//! Keeps `tx`: transactions made, sent, looked up.
+//! The `tx` subcommands: create, send and look up transactions.
 //!
-//! Invariant: whatever fails, the caller can find out what became of a transaction, and sending it again changes
-//! nothing: an id is executed at most once.
+//! After any failure, the user can look up the transaction's outcome or resend it. Resending is idempotent, because a
+//! transaction id is executed at most once.
 
 mod apply;
 mod delete;
@@ -34,17 +34,42 @@ use crate::output::Output;
 /// Create, send and look up transactions.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Tx {
-    /// Set a key to a value, in one signed transaction, and wait until it is executed.
+    /// Set a key to a value.
+    ///
+    /// Signs one transaction with a member's key, sends it and waits until it is executed. Prints its id, height,
+    /// position in the block and outcome. The --if-* options make the write conditional (compare-and-swap). Exits with
+    /// code 6 if the transaction is rejected or its condition fails, and with code 5 on a timeout, after which it may
+    /// still be executed.
     Put(put::Put),
-    /// Delete a key, in one signed transaction, and wait until it is executed. Its history remains.
+    /// Delete a key. Its history is kept.
+    ///
+    /// Signs one transaction with a member's key, sends it and waits until it is executed. Prints its id, height,
+    /// position in the block and outcome. Exits with code 6 if the transaction is rejected or an --if-* condition
+    /// fails, and with code 5 on a timeout, after which it may still be executed.
     Delete(delete::Delete),
-    /// Apply a JSON list of puts, deletes and conditions as one atomic transaction, and wait until it is executed.
+    /// Apply a JSON list of puts, deletes and conditions as one atomic transaction.
+    ///
+    /// Either all operations take effect or none does. Waits until the transaction is executed, then prints its id,
+    /// height, position in the block and outcome. If a condition fails, names that operation and exits with code 6.
     Apply(apply::Apply),
-    /// Send the signed transactions in a file. Transactions that were already executed have no further effect.
+    /// Send the signed transactions in a file.
+    ///
+    /// Use it for transactions that were signed with --offline, or to resend them after a timeout. Resending is safe,
+    /// because a transaction is executed at most once. Prints the outcome, or a summary if there are several. Exits
+    /// with code 6 if any of them failed.
     Submit(submit::Submit),
-    /// Create and send one signed transaction for each record of a CSV, NDJSON or JSON file.
+    /// Create and send one transaction for each record of a CSV, NDJSON or JSON file.
+    ///
+    /// Checks the whole file before sending anything. Each record becomes a put, and records with the same key are
+    /// applied in file order. The import is not atomic: use --save, so that an interrupted one can continue with
+    /// --resume. Prints how many transactions were applied and how many failed, and exits with code 6 if any failed.
+    /// Here --key names a field; pass the member's key file with --identity.
     Import(import::Import),
-    /// Show the status of a transaction: applied, failed, not executed but still possible, or no longer possible.
+    /// Show the status of a transaction.
+    ///
+    /// For an executed transaction, prints its outcome, position, time, sender and operations. Otherwise exits with
+    /// code 4. Given the signed transaction or --expires-at, it then also reports whether the transaction can still be
+    /// executed or has expired.
     Show(show::Show),
 }
 
@@ -61,7 +86,7 @@ impl Tx {
     }
 }
 
-/// What came of an executed transaction, as JSON.
+/// The JSON form of an executed transaction's status.
 pub(crate) fn receipt_json(receipt: &Receipt) -> Value {
     let reason = failed_for(receipt).map(Reason::code);
     json!({
@@ -75,7 +100,7 @@ pub(crate) fn receipt_json(receipt: &Receipt) -> Value {
     })
 }
 
-/// The same for people.
+/// The text form of an executed transaction's status.
 pub(crate) fn receipt_text(receipt: &Receipt) -> String {
     let status = failed_for(receipt).map_or_else(|| "applied".to_owned(), |reason| format!("failed: {reason}"));
     format!(
@@ -84,12 +109,12 @@ pub(crate) fn receipt_text(receipt: &Receipt) -> String {
     )
 }
 
-/// Like [`receipt_text`], followed by the operation that failed.
+/// Like [`status_text`], followed by the operation that failed.
 fn outcome_text(receipt: &Receipt, operations: &[Operation]) -> String {
     receipt_text(receipt) + &describe::suffix(describe::failed_operation(receipt.outcome), operations)
 }
 
-/// What is told of it where standard output cannot be written.
+/// The outcome as a sentence, for the error message if standard output cannot be written.
 fn receipt_done(receipt: &Receipt) -> String {
     let (id, height) = (receipt.id, receipt.version.height);
     match failed_for(receipt) {
@@ -105,7 +130,7 @@ const fn failed_for(receipt: &Receipt) -> Option<Reason> {
     }
 }
 
-/// The failure of a transaction that was executed without effect.
+/// Fails with exit code 6 if the transaction was executed but failed.
 fn without_effect(receipt: &Receipt, operations: &[Operation]) -> Result<(), Failure> {
     let Some(reason) = failed_for(receipt) else {
         return Ok(());
@@ -116,9 +141,9 @@ fn without_effect(receipt: &Receipt, operations: &[Operation]) -> Result<(), Fai
         describe::reason(reason, operations)
     );
     let hint = match reason {
-        Reason::RequirementFailed { .. } => "read the key again, and decide anew",
-        Reason::NotPermitted { .. } => "`quipu namespace list` shows who may write where",
-        _ => "make and sign a new one",
+        Reason::RequirementFailed { .. } => "read the key again, and retry if the change still applies",
+        Reason::NotPermitted { .. } => "`quipu namespace list` shows who may write to each namespace",
+        _ => "create and sign a new transaction",
     };
     Err(Failure::new(Exit::Rejected, reason.code(), text).hint(hint))
 }

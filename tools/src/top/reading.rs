@@ -1,6 +1,6 @@
-//! Keeps what `top` shows: the answers of all nodes to one round of questions, and what has changed since the last one.
+//! Sampling for `top`: polls all nodes and computes the changes since the previous poll.
 //!
-//! Invariant: a rate is what was counted between two answers of one process, over the time between them.
+//! A rate is the difference between two counter readings of the same process, divided by the time between them.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -16,9 +16,9 @@ use crate::change::InForce;
 use crate::failure::Failure;
 use crate::session::Session;
 
-/// How long a node may take to answer.
+/// Timeout of each request to a node.
 const ASK: Duration = Duration::from_secs(2);
-/// So many rates are remembered.
+/// Number of throughput samples kept for the chart.
 pub(super) const REMEMBERED: usize = 240;
 
 /// Everything that one screen shows.
@@ -26,13 +26,13 @@ pub(super) const REMEMBERED: usize = 240;
 pub(super) struct View {
     pub(super) network: String,
     pub(super) nodes: Vec<NodeView>,
-    /// Transactions a second that the network has executed, the newest last.
+    /// Transactions executed per second, one value per poll, newest last.
     pub(super) rates: VecDeque<u64>,
-    /// Of the leader, in the order in which a transaction meets them.
+    /// The leader's pipeline stages, in the order in which a transaction passes through them.
     pub(super) stages: Vec<StageView>,
 }
 
-/// A node; what it does not tell is left away.
+/// One node's row. `status` and `activity` are `None` if the node did not respond.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NodeView {
     pub(super) name: String,
@@ -40,20 +40,20 @@ pub(super) struct NodeView {
     pub(super) since: Option<Since>,
 }
 
-/// What a node has done since it was asked before.
+/// A node's activity since the previous poll.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Since {
-    /// Transactions a second.
+    /// Transactions executed per second.
     pub(super) rate: u64,
-    /// Of its own clients' transactions, until they were answered, us.
+    /// The p50 and p99 latency of transactions submitted to this node, from receipt to response, in microseconds.
     pub(super) latency: Option<(u64, u64)>,
-    /// Processors that it has kept busy, in hundredths.
+    /// CPU usage in percent of one core.
     pub(super) processor: u64,
-    /// Memory, bytes.
+    /// Resident memory in bytes.
     pub(super) memory: u64,
 }
 
-/// A stage since it was asked before: half and 99 of 100 transactions took no longer, us.
+/// The p50 and p99 queue time and service time of a pipeline stage since the previous poll, in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct StageView {
     pub(super) name: String,
@@ -61,7 +61,7 @@ pub(super) struct StageView {
     pub(super) took: Option<(u64, u64)>,
 }
 
-/// Asks the nodes, and remembers what they have said.
+/// Polls the nodes and keeps their previous metrics.
 pub(super) struct Watcher {
     network: String,
     client: Client,
@@ -82,7 +82,7 @@ impl Watcher {
         })
     }
 
-    /// Asks all nodes at once.
+    /// Polls all nodes concurrently.
     pub(super) async fn look(&mut self) -> View {
         let asked = self.membership.nodes.iter().map(|node| {
             let (client, slot) = (self.client.clone(), node.slot);
@@ -105,7 +105,7 @@ impl Watcher {
                 }
                 if let Ok(Answer::Measures(now)) = measures {
                     let then = self.before.insert(node.slot, (Instant::now(), (*now).clone()));
-                    // A process that has begun again has nothing in common with the one before it.
+                    // If CPU time has decreased, the node has restarted and its counters are not comparable.
                     let then = then.filter(|(_, then)| then.usage.user_ms <= now.usage.user_ms);
                     if let Some((when, then)) = then {
                         view.since = Some(since(&then, &now, when.elapsed()));
@@ -178,7 +178,7 @@ fn stages_since(then: &Measures, now: &Measures) -> Vec<StageView> {
 }
 
 impl View {
-    /// The highest block that anybody has executed.
+    /// The highest height that any node has executed.
     pub(super) fn highest(&self) -> u64 {
         let heights = self.nodes.iter().filter_map(|node| node.status.as_ref());
         heights.map(|status| status.executed.height.get()).max().unwrap_or(0)

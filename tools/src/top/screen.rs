@@ -1,4 +1,4 @@
-//! Keeps how `top` looks: the same drawing on a terminal and, without colours, as text.
+//! The layout of `top`. The same drawing is used for the terminal and, without colours, for text output.
 
 use quipu_node::client_protocol::NodeStatus;
 use ratatui::buffer::{Buffer, Cell};
@@ -9,9 +9,9 @@ use ratatui::widgets::{Row, Sparkline, Table, Widget as _};
 
 use super::reading::{NodeView, View};
 
-/// Columns of the text.
+/// Width of the text output in columns.
 const WIDTH: u16 = 118;
-/// Lines that show how the rate went.
+/// Height of the throughput chart in lines.
 const CHART: u16 = 4;
 
 const NODES: [(&str, u16); 12] = [
@@ -36,7 +36,7 @@ const STAGES: [(&str, u16); 5] = [
     ("p99", 10),
 ];
 
-/// Draws a moment into `area`.
+/// Draws `view` into `area`.
 pub(super) fn draw(view: &View, area: Rect, buffer: &mut Buffer) {
     let nodes = u16::try_from(view.nodes.len()).unwrap_or(u16::MAX).saturating_add(1);
     let parts = [
@@ -64,7 +64,7 @@ pub(super) fn draw(view: &View, area: Rect, buffer: &mut Buffer) {
     columns(&STAGES, rows).render(stages, buffer);
 }
 
-/// The same as text, without lines that say nothing.
+/// Renders `view` as plain text, without empty lines.
 pub(super) fn text(view: &View) -> String {
     let lines = view.nodes.len().saturating_add(view.stages.len()).saturating_add(12);
     let area = Rect::new(0, 0, WIDTH, u16::try_from(lines).unwrap_or(u16::MAX));
@@ -143,7 +143,7 @@ fn times(times: Option<(u64, u64)>) -> (String, String) {
     )
 }
 
-/// Three digits or so, with their unit.
+/// Formats microseconds with about three significant digits and a unit.
 fn time(micros: u64) -> String {
     match micros {
         0..1_000 => format!("{micros} us"),

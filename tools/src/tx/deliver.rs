@@ -1,8 +1,8 @@
-//! Keeps the sending of many transactions: signed and saved in the order of their source, a window ahead of sending;
-//! sent many at a time, those of one key one after another.
+//! Pipelined bulk submission. Transactions are signed and saved in source order, a bounded number ahead of sending.
+//! They are sent concurrently, except that those with a common key are sent one after another.
 //!
-//! Invariants: what is signed here is on the disk before it is sent, where it is saved at all; the saved file is always
-//! a beginning of the source; one that failed does not stop the others, one whose fate is unknown does.
+//! With a save file, a transaction is synced to it before it is sent, and the file is always a prefix of the source. A
+//! failed transaction does not stop the run, but one with an unknown outcome does.
 
 use std::time::{Duration, Instant};
 
@@ -24,64 +24,63 @@ use super::sign::Signer;
 use crate::failure::{Exit, Failure};
 use crate::progress::Progress;
 
-/// Most transactions that are sent and not answered.
+/// Maximum number of transactions sent and awaiting a response.
 const IN_FLIGHT: usize = 1024;
-/// Most that are signed and not answered: how far signing runs ahead.
+/// Signing pauses while this many transactions are signed but not finished.
 const AHEAD: usize = 4096;
-/// Most that are signed and saved at once.
+/// Maximum number of transactions signed and saved in one batch.
 const BATCH: usize = 512;
-/// Most failures that are told one by one.
+/// Maximum number of failures reported individually.
 const TOLD: usize = 5;
 
 /// One transaction to send.
 pub(super) struct Parcel {
-    /// What to call it when something is wrong with it.
+    /// Identifies the transaction in error messages, for example by its line.
     pub(super) label: String,
     pub(super) content: Content,
 }
 
-/// What there is of it.
+/// A transaction to send, signed or not.
 pub(super) enum Content {
-    /// To be signed here.
+    /// Operations that still have to be signed.
     Wish(Vec<Operation>),
-    /// Signed before.
+    /// A transaction that was signed earlier.
     Signed(SignedTransaction),
 }
 
-/// What came of all.
+/// The totals of a bulk submission.
 #[derive(Debug, Default)]
 pub(super) struct Summary {
     pub(super) submitted: u64,
     pub(super) applied: u64,
     pub(super) failed: u64,
-    /// Executed before this run, whatever came of it then.
+    /// Transactions executed before this run, with any outcome.
     pub(super) already: u64,
-    /// Fate not known when the run ended.
+    /// Transactions whose outcome was unknown when the run ended.
     pub(super) unresolved: u64,
     pub(super) seconds: f64,
-    /// The first failures.
+    /// The messages of the first failures.
     pub(super) reasons: Vec<String>,
     pub(super) last: Option<Receipt>,
 }
 
-/// Sends transactions.
+/// The settings and resources of a bulk submission.
 pub(super) struct Delivery {
     pub(super) client: Client,
-    /// How long each may take.
+    /// The timeout of each transaction.
     pub(super) wait: Duration,
     pub(super) signer: Signer,
     pub(super) save: Option<Writer>,
-    /// What was executed up to here was executed before this run.
+    /// Transactions executed at or below this height were executed before this run.
     pub(super) before: Option<Height>,
     pub(super) progress: Progress,
 }
 
-/// A transaction with its name in messages.
-/// The flag says whether it was signed just now.
+/// A transaction's label, the transaction, and whether it was signed in this run.
 type Labelled = (String, SignedTransaction, bool);
 type Key = (Namespace, Vec<u8>);
 
-/// A delivery under way.
+/// The state of a running bulk submission.
 struct Run<'d> {
     delivery: &'d mut Delivery,
     order: Order<Key, Labelled>,
@@ -91,7 +90,8 @@ struct Run<'d> {
 }
 
 impl Delivery {
-    /// Sends everything that `source` yields; the source is read on a thread of its own.
+    /// Sends everything that `source` yields, reading it on a blocking thread. Returns the totals, and the error if the
+    /// run ended early.
     pub(super) async fn run<S>(&mut self, source: S) -> (Summary, Result<(), Failure>)
     where
         S: Iterator<Item = Result<Parcel, Failure>> + Send + 'static,
@@ -145,7 +145,7 @@ impl Run<'_> {
         }
     }
 
-    /// Signs and saves what came, in its order.
+    /// Signs and saves a batch in source order, and queues it for sending.
     fn take_in(&mut self, batch: Vec<Result<Parcel, Failure>>) -> Result<(), Failure> {
         let mut signed: Vec<Labelled> = Vec::with_capacity(batch.len());
         let mut made = Vec::new();
@@ -182,7 +182,7 @@ impl Run<'_> {
         broken.map_or(Ok(()), Err)
     }
 
-    /// Sends what may be sent.
+    /// Sends the transactions that are not blocked by an earlier one, up to [`MAX_IN_FLIGHT`].
     fn let_go(&mut self) {
         while self.failure.is_none() && self.flights.len() < IN_FLIGHT {
             let Some((ticket, (label, transaction, is_new))) = self.order.pop() else {
@@ -201,7 +201,7 @@ impl Run<'_> {
         let (ticket, (label, transaction, _), fate) = match landed {
             Ok(landed) => landed,
             Err(error) => {
-                let failure = Failure::general("internal", format!("a task of this program failed: {error}"));
+                let failure = Failure::general("internal", format!("an internal task failed: {error}"));
                 self.failure.get_or_insert(failure);
                 return;
             }
@@ -236,7 +236,7 @@ impl Run<'_> {
                     Outcome::Failed(reason) => (&mut summary.failed, Some(describe::reason(reason, operations))),
                 }
             }
-            // Unlike other rejections, this one ends with time, and a saved transaction can then be submitted again.
+            // Unlike other rejections, this one is temporary: a saved transaction can be submitted again later.
             Fate::Rejected(rejection @ Rejection::ExpiryTooFar { expires_at, latest }) => {
                 let minutes = expires_at.get().saturating_sub(latest.get()).div_ceil(60_000);
                 let reason = describe::rejection(rejection, operations);
@@ -248,7 +248,7 @@ impl Run<'_> {
             Fate::Rejected(rejection) => (&mut summary.failed, Some(describe::rejection(rejection, operations))),
             Fate::Never => (
                 &mut summary.failed,
-                Some("it expired, and never will be executed".to_owned()),
+                Some("it expired and will never be executed".to_owned()),
             ),
         };
         *counter = counter.saturating_add(1);
@@ -284,14 +284,14 @@ impl Summary {
         )
     }
 
-    /// The failure that failed transactions are.
+    /// Fails with exit code 6 if any transaction failed.
     pub(super) fn verdict(&self) -> Result<(), Failure> {
         if self.failed == 0 {
             return Ok(());
         }
         let shown = self.reasons.join("\n  ");
         let text = format!(
-            "{} of {} transactions had no effect, the first:\n  {shown}",
+            "{} of {} transactions had no effect; the first failures:\n  {shown}",
             self.failed, self.submitted
         );
         Err(Failure::new(Exit::Rejected, "transactions_failed", text))

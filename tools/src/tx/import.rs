@@ -33,7 +33,7 @@ use crate::value::{read_duration, read_namespace};
 pub(crate) struct Import {
     /// The file to import, which may be gzipped, or - for standard input.
     file: PathBuf,
-    /// The field to use as the key.
+    /// The field or column to use as the ledger key.
     #[arg(long = "key", value_name = "FIELD")]
     field: String,
     /// The field to use as the value (default: the whole record).
@@ -50,7 +50,7 @@ pub(crate) struct Import {
     /// Save the signed transactions to this file; each is on disk before it is sent. `tx submit` can resend them.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
-    /// Resume an interrupted import that used the same --save file.
+    /// Resume an interrupted import. Use the same input, options and --save file.
     #[arg(long, requires = "save")]
     resume: bool,
     /// Each transaction expires this long after it is signed (default: half of the network's maximum lifetime).
@@ -122,7 +122,7 @@ impl Import {
         Ok(survey)
     }
 
-    /// The file to save to, and how many transactions it has already.
+    /// Opens the `--save` file, if any, and returns it with the number of transactions that it already has.
     fn keep(&self, session: &Session) -> Result<(Option<Writer>, u64), Failure> {
         let network = session.genesis.network_id();
         match &self.save {
@@ -135,7 +135,7 @@ impl Import {
         }
     }
 
-    /// What was signed before, then the records that were not.
+    /// The transactions to send: the `kept` saved ones, checked against the input, then the remaining records.
     fn source(
         &self,
         input: &Input,
@@ -163,14 +163,17 @@ impl Import {
             let missing = || {
                 Err(Failure::general(
                     "resume",
-                    "the saved file has become shorter while it was read",
+                    "the --save file was truncated while it was being read",
                 ))
             };
             let transaction: SignedTransaction = reader.next().unwrap_or_else(missing)?;
             if transaction.body().operations != wish {
-                let text = format!("{}: line {line} is not what was signed for it before", file.display());
+                let text = format!(
+                    "{}: line {line} differs from the transaction that was saved for it",
+                    file.display()
+                );
                 return Err(Failure::general("resume", text)
-                    .hint("resume with the file and options of the import that broke off"));
+                    .hint("resume with the same file and options as the interrupted import"));
             }
             Ok(Parcel {
                 label,
@@ -180,7 +183,7 @@ impl Import {
         Ok(Box::new(parcels))
     }
 
-    /// What to do after an import that broke off.
+    /// Adds a hint on how to resume an interrupted import.
     fn broken_off(&self, failure: Failure) -> Failure {
         if failure.exit != Exit::Unavailable {
             return failure;
@@ -188,8 +191,8 @@ impl Import {
         match &self.save {
             Some(save) => {
                 let hint = format!(
-                    "go on with the same command and --resume: what is in {} is sent again, executed once, and the \
-                     rest follows",
+                    "run the same command with --resume: it resends the transactions in {}, none of which \
+                         is executed twice, and continues with the rest",
                     save.display()
                 );
                 failure.hint(hint)
@@ -197,7 +200,7 @@ impl Import {
             None => {
                 let first = failure.hint.clone();
                 failure.hint(format!(
-                    "{first}; with --save FILE an import can go on where it broke off (--resume)"
+                    "{first}; with --save FILE, an interrupted import can be continued with --resume"
                 ))
             }
         }

@@ -1,19 +1,19 @@
-//! Keeps the order in which transactions may be sent: one that touches a key waits until every earlier one that touches
-//! the key has been executed; the others pass it.
+//! Per-key ordering for bulk submission. A transaction waits until every earlier one with a common key has finished,
+//! while unrelated ones may overtake it.
 //!
-//! Invariants: of those that touch a key at most one is let go at a time, and in the order in which they came; nobody
-//! waits for ever, since the oldest one that was not let go waits only for older ones that were.
+//! For each key, at most one transaction is in flight, and they are released in arrival order. There is no deadlock,
+//! because the oldest waiting transaction waits only for older ones, which have all been released.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 
-/// A transaction that waits, in the order of coming.
+/// The sequence number of an item, in arrival order.
 pub(super) type Ticket = u64;
 
-/// Who waits for whom.
+/// A queue that releases items of type `T` in arrival order for each key `K`.
 pub(super) struct Order<K, T> {
     queues: HashMap<K, VecDeque<Ticket>>,
-    /// Those that were not let go yet, with the number of queues at whose head they do not stand.
+    /// Blocked items, each with the number of key queues in which it is not yet first.
     waiting: HashMap<Ticket, (usize, T)>,
     ready: VecDeque<(Ticket, T)>,
     keys: HashMap<Ticket, Vec<K>>,
@@ -31,12 +31,12 @@ impl<K: Clone + Eq + Hash, T> Order<K, T> {
         }
     }
 
-    /// How many have come and are not done.
+    /// The number of items pushed and not yet done.
     pub(super) fn len(&self) -> usize {
         self.keys.len()
     }
 
-    /// Takes the next one, with the keys that it touches.
+    /// Adds an item with the keys that it touches.
     pub(super) fn push(&mut self, mut keys: Vec<K>, item: T)
     where
         K: Ord,
@@ -59,12 +59,12 @@ impl<K: Clone + Eq + Hash, T> Order<K, T> {
         }
     }
 
-    /// Lets one go, if any may.
+    /// Releases the next item that is not blocked.
     pub(super) fn pop(&mut self) -> Option<(Ticket, T)> {
         self.ready.pop_front()
     }
 
-    /// One that was let go is done: those behind it come forward.
+    /// Marks a released item as finished, which may unblock later ones.
     pub(super) fn done(&mut self, ticket: Ticket) {
         for key in self.keys.remove(&ticket).unwrap_or_default() {
             let Some(queue) = self.queues.get_mut(&key) else {

@@ -50,7 +50,7 @@ impl Put {
         let value = input::read(path, MAX_TRANSACTION_BYTES)?.ok_or_else(|| {
             let name = input::name(path);
             Failure::usage(format!(
-                "{name}: is longer than a transaction may be ({MAX_TRANSACTION_BYTES} bytes)"
+                "{name}: exceeds the maximum transaction size ({MAX_TRANSACTION_BYTES} bytes)"
             ))
             .hint("keep the file elsewhere, and store its hash with --hash-file")
         })?;

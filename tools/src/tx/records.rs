@@ -1,11 +1,10 @@
-//! Reader for files of records as people save them: CSV, NDJSON or JSON, in any common encoding, plain or gzipped.
+//! Reader for files of records: CSV, NDJSON or JSON, in any common encoding, plain or gzipped.
 //!
-//! Open an [`Input`], then iterate over [`Rows`]. Each [`Row`] has its line and gives its fields by name. The bytes
-//! pass through `input`, `unpack`, `decode` and `lines`. Then `json` reads JSON, and `cells`, `header`, `table` and
-//! `suspects` read CSV.
+//! Open a [`RecordInput`], then iterate over [`Rows`]. Each [`Row`] has its line number and gives its fields by name.
+//! The bytes are decompressed, decoded to UTF-8 and split into lines, and then parsed as JSON or CSV.
 //!
-//! Memory use does not depend on the number of rows. Input that can be read in two ways is refused, or reported in
-//! [`Findings`]; every guess has an override in [`ReadOptions`].
+//! Memory use does not depend on the number of rows. Ambiguous input is rejected, or reported in [`InputDiagnostics`].
+//! Every detected setting can be overridden in [`RecordFileArgs`].
 
 mod cells;
 mod decode;

@@ -1,7 +1,8 @@
-//! Keeps files of signed transactions: a header line, then one line for each. `ledger/FORMAT.md` has the format.
+//! Files of signed transactions: a header line, then one line per transaction. The format is specified in
+//! `ledger/FORMAT.md`.
 //!
-//! Invariants: what [`Writer::append`] returned for is on the disk; nothing longer than the longest transaction is ever
-//! held; a last line without its end was cut off while it was written, so it was never sent.
+//! Data is durable when [`SignedFileWriter::append`] returns. The reader never buffers more than one maximum-size
+//! transaction. An incomplete last line is a torn write, so its transaction was never sent.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -15,9 +16,9 @@ use crate::failure::Failure;
 
 /// First word of the header line.
 const MAGIC: &str = "quipu-transactions";
-/// Second word.
+/// The format version, the second word of the header line.
 const VERSION: &str = "1";
-/// Longest line: the length in digits, a space, two digits for each byte, the line's end.
+/// Maximum line length in bytes: the decimal length, a space, two hex digits per byte, and the newline.
 const MAX_LINE: usize = 2 * MAX_TRANSACTION_BYTES + 16;
 
 /// Appends transactions to a new file.
@@ -28,16 +29,16 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// A new file for transactions of `network`.
+    /// Creates a file for transactions of `network`. Fails if it exists.
     pub(super) fn create(path: &Path, network: NetworkId) -> Result<Self, Failure> {
         let made = OpenOptions::new().write(true).create_new(true).open(path);
         let file = made.map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => Failure::general(
                 "exists",
-                format!("{}: exists already and is not written over", path.display()),
+                format!("{}: already exists and will not be overwritten", path.display()),
             )
             .hint(format!(
-                "send what is in it with `quipu tx submit {}`, or choose another name",
+                "send its transactions with `quipu tx submit {}`, or choose another name",
                 path.display()
             )),
             _ => Failure::file(path, "write", &error),
@@ -56,8 +57,8 @@ impl Writer {
         Ok(writer)
     }
 
-    /// The file `path` of `network` to append to, without a last line that was cut off, and how many transactions it
-    /// has.
+    /// Opens an existing file for appending, and truncates a torn last line. Also returns the number of transactions in
+    /// it.
     pub(super) fn resume(path: &Path, network: NetworkId) -> Result<(Self, u64), Failure> {
         let failed = |error: io::Error| Failure::file(path, "write", &error);
         let mut reader = Reader::open(path, network)?;
@@ -75,12 +76,12 @@ impl Writer {
             file,
             path: path.to_owned(),
         };
-        // A whole last line may lack its end only.
+        // The last line may be complete except for its newline.
         writer.write(if reader.unended && !reader.torn { b"\n" } else { b"" })?;
         Ok((writer, count))
     }
 
-    /// Appends `transactions` and returns when they are on the disk.
+    /// Appends `transactions` and syncs the file.
     pub(super) fn append(&mut self, transactions: &[SignedTransaction]) -> Result<(), Failure> {
         let mut lines = String::new();
         for transaction in transactions {
@@ -101,16 +102,16 @@ pub(super) struct Reader {
     lines: BufReader<File>,
     path: PathBuf,
     line: u64,
-    /// Bytes of the lines that were read.
+    /// The number of bytes read so far.
     bytes: u64,
-    /// The last line that was read has no end.
+    /// The last line read has no newline.
     unended: bool,
-    /// It has not even a whole transaction.
+    /// The last line has no newline and is not a complete transaction.
     torn: bool,
 }
 
 impl Reader {
-    /// The file `path`, which must be one of `network`.
+    /// Opens `path` and checks that its header is for `network`.
     pub(super) fn open(path: &Path, network: NetworkId) -> Result<Self, Failure> {
         let file = File::open(path).map_err(|error| Failure::file(path, "read", &error))?;
         let mut reader = Self {
@@ -127,21 +128,21 @@ impl Reader {
             [MAGIC, VERSION, of] if *of == network.to_string() => Ok(reader),
             [MAGIC, VERSION, of] => {
                 let text = format!(
-                    "{}: its transactions are for network {of}, this is {network}",
+                    "{}: its transactions are for network {of}, but this network is {network}",
                     path.display()
                 );
                 Err(Failure::general("wrong_network", text).hint("choose the network with --network"))
             }
             [MAGIC, version, ..] => {
                 let text = format!(
-                    "{}: is of version {version}, this program reads {VERSION}",
+                    "{}: has format version {version}, but this program reads version {VERSION}",
                     path.display()
                 );
-                Err(Failure::general("format", text).hint("use the quipu that wrote it"))
+                Err(Failure::general("format", text).hint("use the version of quipu that wrote it"))
             }
             _ => {
                 let text = format!(
-                    "{}: is no file of signed transactions (its first line is no header)",
+                    "{}: is not a file of signed transactions (the header line is missing)",
                     path.display()
                 );
                 Err(Failure::general("format", text)
@@ -150,7 +151,7 @@ impl Reader {
         }
     }
 
-    /// Whether the last line was cut off, once the end was reached.
+    /// Whether the file ends in a torn line. Valid only after reading to the end.
     pub(super) fn torn(&self) -> bool {
         self.torn
     }
@@ -174,7 +175,7 @@ impl Reader {
             .map_err(|_| self.wrong("is not text"))
     }
 
-    /// The next transaction.
+    /// Reads the next transaction. Returns `None` at the end of the file or at a torn last line.
     fn read(&mut self) -> Result<Option<SignedTransaction>, Failure> {
         let Some(line) = self.next_line()? else { return Ok(None) };
         match decode(&line) {
@@ -192,7 +193,7 @@ impl Reader {
             "format",
             format!("{}: line {} {problem}", self.path.display(), self.line),
         )
-        .hint("the file was changed or damaged; nothing from this line on was sent")
+        .hint("the file was modified or is corrupt; nothing from this line on was sent")
     }
 }
 
@@ -206,7 +207,7 @@ fn decode(line: &str) -> Result<SignedTransaction, String> {
         return Err("is not lower-case hex".to_owned());
     }
     let bytes = hex::decode(digits).map_err(|error| format!("is not hex: {error}"))?;
-    SignedTransaction::decode(bytes).map_err(|error| format!("is no signed transaction: {error}"))
+    SignedTransaction::decode(bytes).map_err(|error| format!("is not a signed transaction: {error}"))
 }
 
 impl Iterator for Reader {
@@ -301,7 +302,7 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         for (wrong, message) in [
             (text.replacen(lines[2], "", 1), "line 3 has no length"),
-            (text.replacen(lines[2], "1 ab", 1), "line 3 is no signed transaction"),
+            (text.replacen(lines[2], "1 ab", 1), "line 3 is not a signed transaction"),
             (text.replacen(lines[2], "2 ab", 1), "line 3 says 2 bytes"),
             (
                 text.replacen(lines[2], &lines[2].replacen('a', "A", 1), 1),
@@ -311,10 +312,13 @@ mod tests {
                 text.replacen(lines[1], &"9".repeat(MAX_LINE + 1), 1),
                 "line 2 is longer",
             ),
-            (text.replacen("transactions 1", "transactions 2", 1), "is of version 2"),
+            (
+                text.replacen("transactions 1", "transactions 2", 1),
+                "has format version 2",
+            ),
             (text.replacen("07", "08", 1), "are for network 08"),
-            ("hello\n".to_owned(), "is no file of signed transactions"),
-            (String::new(), "is no file of signed transactions"),
+            ("hello\n".to_owned(), "is not a file of signed transactions"),
+            (String::new(), "is not a file of signed transactions"),
         ] {
             std::fs::write(&path, wrong).unwrap();
             let failure = read(&path).unwrap_err();

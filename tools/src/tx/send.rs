@@ -26,7 +26,7 @@ use crate::value::{read_duration, time_text};
 /// Options shared by `tx put`, `tx delete` and `tx apply`.
 #[derive(Args, Debug)]
 pub(super) struct Sending {
-    /// A note for the sender's own use, stored permanently in the chain; at most 1024 bytes.
+    /// A free-form note, stored permanently in the chain with the transaction; at most 1024 bytes (default: none).
     #[arg(long, default_value = "", hide_default_value = true)]
     memo: String,
     /// The transaction expires this long from now (default: half of the network's maximum lifetime, or nine tenths of
@@ -77,7 +77,7 @@ impl Sending {
             Fate::Never => Err(Failure::new(
                 Exit::Rejected,
                 "expired",
-                format!("transaction {id} expired before it was executed, and never will be"),
+                format!("transaction {id} expired and will never be executed"),
             )),
         }
     }
@@ -100,7 +100,8 @@ impl Sending {
         path: &Path,
     ) -> Result<(), Failure> {
         let max_lifetime_ms = session.genesis.membership().parameters.max_lifetime_ms;
-        // Carrying the file takes time. The remaining tenth allows for a clock that is ahead of the nodes' clocks.
+        // Transferring the file takes time, so use most of the lifetime. The remaining tenth allows for a clock that is
+        // ahead of the nodes' clocks.
         let default = Duration::from_millis(max_lifetime_ms.saturating_sub(max_lifetime_ms / 10));
         let signer = Signer::new(session, Some(self.expires_in.unwrap_or(default)));
         let transaction = self.sign(session, &signer, operations)?;

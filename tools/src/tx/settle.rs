@@ -1,8 +1,8 @@
-//! Keeps the way of one signed transaction to its fate: sent until it is known what became of it.
+//! Submission of one signed transaction, with retries until its outcome is final.
 //!
-//! Invariants: it is safe to send it again, so doubt is always resolved by asking or sending again; a refusal because
-//! of time is believed only once the ledger says *never*, for an earlier sending may have been taken. Only the caller's
-//! deadline ends without a fate.
+//! Resending is idempotent, so an uncertain outcome is resolved by resending or by a lookup. If an earlier attempt may
+//! have been accepted, an "expired" rejection counts only after a lookup confirms that the transaction can never be
+//! executed. Retries continue until the caller's deadline.
 
 use std::time::{Duration, Instant};
 
@@ -14,31 +14,31 @@ use quipu_node::clock;
 use crate::failure::{Exit, Failure};
 use crate::session::unexpected;
 
-/// Pause before a node that was busy, or could not tell, is asked again.
+/// Delay before retrying after a node was busy or did not know the outcome.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What became of a transaction.
+/// The final status of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     /// It is in the chain.
     Executed(Receipt),
-    /// It was refused at the door, and was not taken before.
+    /// A node rejected it at admission, and no earlier attempt was executed.
     Rejected(Rejection),
-    /// It has expired and is in no block: it never will be.
+    /// It has expired without being included in a block, so it will never be executed.
     Never,
 }
 
-/// Sends `transaction` until its fate is known, for at most `wait`.
+/// Sends `transaction` until its final status is known, for at most `wait`.
 ///
 /// # Errors
-/// Where the fate is not known by then, or nobody can be reached.
+/// Fails if the status is still unknown after `wait`, or if no node is reachable.
 pub(crate) async fn settle(client: &Client, transaction: &SignedTransaction, wait: Duration) -> Result<Fate, Failure> {
     settle_as(client, transaction, wait, false).await
 }
 
-/// Like [`settle`]. A transaction that `is_new` was never sent before. If the first node refuses it as expired though
-/// it is not by this machine's clock, it is not looked up: no node has it, and a look-up would move the chain's time to
-/// its expiry, on the word of a node whose clock may be wrong.
+/// Like [`submit_until_final`]. `is_new` means that the transaction has never been sent before. If the first node
+/// rejects such a transaction as expired, but it has not expired by this machine's clock, it is not looked up. No node
+/// has it, and a lookup would advance the chain's time to its expiry because of one node whose clock may be wrong.
 pub(crate) async fn settle_as(
     client: &Client,
     transaction: &SignedTransaction,
@@ -46,7 +46,7 @@ pub(crate) async fn settle_as(
     is_new: bool,
 ) -> Result<Fate, Failure> {
     let begun = Instant::now();
-    // Whether a node may have taken it at an earlier sending.
+    // Whether a node may have accepted an earlier attempt.
     let mut doubt = false;
     let has_expired = || transaction.body().expires_at <= clock::wall();
     loop {
@@ -72,7 +72,7 @@ pub(crate) async fn settle_as(
             }
             Ok(Answer::Rejected(rejection)) => return Ok(Fate::Rejected(rejection)),
             Ok(other) => return Err(unexpected(&other)),
-            // Refused by all that can be reached, but taken by someone before: what the ledger says decides.
+            // The reachable nodes reject it, but a node may have accepted it earlier, so look it up in the ledger.
             Err(ClientError::Unresolved {
                 rejection: Some(rejection),
                 ..
@@ -95,7 +95,7 @@ pub(crate) async fn settle_as(
     }
 }
 
-/// Asks until it is executed or can never be.
+/// Polls until the transaction is executed or can never be. In the second case, reports `rejection` if there is one.
 async fn look(
     client: &Client,
     transaction: &SignedTransaction,
@@ -121,9 +121,9 @@ async fn look(
 
 fn unresolved(transaction: &SignedTransaction) -> Failure {
     let id = transaction.id();
-    let text = format!("no answer for transaction {id} in time: it may or may not be executed");
+    let text = format!("timed out waiting for transaction {id}: it may or may not be executed");
     Failure::new(Exit::Unavailable, "unresolved", text).hint(format!(
-        "ask later: quipu tx show {id} --expires-at {}",
+        "check later with: quipu tx show {id} --expires-at {}",
         transaction.body().expires_at
     ))
 }

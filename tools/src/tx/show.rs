@@ -1,7 +1,7 @@
-//! Keeps `tx show`: what became of a transaction, for whoever has its id or its signed form.
+//! `tx show`: the status of a transaction, given its id or its signed form.
 //!
-//! Invariant: *never* is said only where an executed block has reached the expiry and no block has the transaction;
-//! that takes the expiry, so an id alone is at best *not found*.
+//! The status is `never` only if an executed block has reached the transaction's expiry and no block contains it. That
+//! requires the expiry, so with only an id a missing transaction is `not_found`.
 
 use std::path::Path;
 
@@ -55,14 +55,14 @@ impl Show {
                 let now = time_text(time);
                 (
                     "possible",
-                    format!("is in no block up to {height} ({now}); it may still be executed{until}"),
+                    format!("is not in any block up to {height} ({now}); it may still be executed{until}"),
                 )
             }
             Answer::Never { height } => (
                 "never",
-                format!("expired and is in no block up to {height}: it never will be executed"),
+                format!("expired and is not in any block up to {height}: it will never be executed"),
             ),
-            Answer::NotFound { height } => ("not_found", format!("is in no block up to {height}")),
+            Answer::NotFound { height } => ("not_found", format!("is not in any block up to {height}")),
             other => return Err(unexpected(&other)),
         };
         if output.is_json() {
@@ -73,11 +73,9 @@ impl Show {
             }))?;
         }
         let hint = match status {
-            "possible" => "ask again, or send it again with `quipu tx submit FILE`: it is executed at most once",
-            "never" => "nothing will come of it; make a new one if it is still wanted",
-            _ => {
-                "with the signed transaction (`--save FILE`) or --expires-at, `tx show` tells whether it may still come"
-            }
+            "possible" => "check again later, or resend it with `quipu tx submit FILE`: it is executed at most once",
+            "never" => "create a new transaction if you still want the change",
+            _ => "to find out whether it can still be executed, pass the file written by --save, or --expires-at",
         };
         Err(Failure::new(Exit::NotFound, status, format!("transaction {id} {text}")).hint(hint))
     }
@@ -89,7 +87,7 @@ impl Show {
         let path = Path::new(&self.transaction);
         if !path.exists() {
             let text = format!(
-                "'{}' is neither a transaction's id (64 hex digits) nor a file",
+                "'{}' is neither a transaction id (64 hex digits) nor a file",
                 self.transaction
             );
             return Err(Failure::usage(text));
@@ -100,7 +98,8 @@ impl Show {
             (Some(one), None) => Ok((one.id(), Some(one.body().expires_at))),
             (Some(_), Some(_)) => Err(
                 Failure::usage(format!("{}: holds several transactions", path.display())).hint(
-                    "send them again with `quipu tx submit`: it tells what became of all, and changes nothing twice",
+                    "use `quipu tx submit`, which reports the outcome of all of them and never executes one \
+                         twice",
                 ),
             ),
             (None, _) => Err(Failure::usage(format!("{}: holds no transaction", path.display()))),

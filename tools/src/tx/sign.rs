@@ -1,7 +1,7 @@
-//! Keeps the making of signed transactions.
+//! Creation and signing of transactions.
 //!
-//! Invariant: a nonce is drawn for each, so equal wishes are different transactions; the expiry is counted from the
-//! moment of signing.
+//! Each transaction gets a random nonce, so signing the same operations twice gives two different transactions. The
+//! expiry counts from the time of signing.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::session::Session;
 
-/// Signs for one sender in one network.
+/// Signs transactions for one sender and network.
 #[derive(Clone)]
 pub(crate) struct Signer {
     network: NetworkId,
@@ -26,15 +26,16 @@ pub(crate) struct Signer {
     lifetime: Duration,
     /// Whether `lifetime` was derived from the network's maximum, and not chosen by the user.
     has_default_lifetime: bool,
-    /// The chain's time, if it is ahead of this machine's clock. Lifetimes count from it then.
+    /// The chain's time, if it is ahead of this machine's clock. Lifetimes then count from it.
     chain_time: TimeMs,
 }
 
 impl Signer {
-    /// Signs as the session's identity; transactions live for `lifetime`, or for half of what the network allows.
+    /// Creates a signer with the session's key. Transactions expire after `lifetime`, by default half of the network's
+    /// maximum.
     ///
-    /// Half, because the time of a block may be a little behind our clock, and because a lost transaction should be
-    /// known as lost before its sender has gone home.
+    /// Half leaves a margin for block times that lag behind this machine's clock, and lets the sender find out
+    /// reasonably soon that a lost transaction will never be executed.
     pub(crate) fn new(session: &Session, lifetime: Option<Duration>) -> Self {
         let most = session.genesis.membership().parameters.max_lifetime_ms;
         Self {
@@ -46,8 +47,8 @@ impl Signer {
         }
     }
 
-    /// Asks for the chain's time. If that is ahead of this machine's clock, warns, counts lifetimes from it from now on
-    /// and returns it. Also calls [`Self::follow_max_lifetime`].
+    /// Reads the chain's time. If it is ahead of this machine's clock, counts later lifetimes from it and returns it,
+    /// with a warning if it is far ahead. Also calls [`Self::follow_max_lifetime`].
     pub(crate) async fn follow_chain_time(&mut self, session: &Session, output: Output) -> Option<TimeMs> {
         let wait = session.timeout.unwrap_or(chain_time::WAIT);
         let (ahead, ()) = tokio::join!(
@@ -68,7 +69,7 @@ impl Signer {
         }
     }
 
-    /// Signs with this key for this network.
+    /// Creates a signer without a session.
     #[cfg(test)]
     pub(crate) const fn with(network: NetworkId, key: SecretKey, lifetime: Duration) -> Self {
         Self {
@@ -80,7 +81,7 @@ impl Signer {
         }
     }
 
-    /// The body that would be signed now.
+    /// Builds a transaction body with a new nonce and an expiry that counts from now.
     pub(crate) fn body(&self, operations: Vec<Operation>, memo: Vec<u8>) -> Result<TransactionBody, Failure> {
         Ok(TransactionBody {
             version: TRANSACTION_VERSION,
@@ -93,7 +94,7 @@ impl Signer {
         })
     }
 
-    /// Signs a transaction.
+    /// Builds and signs a transaction. Fails if it exceeds a size limit.
     pub(crate) fn sign(&self, operations: Vec<Operation>, memo: Vec<u8>) -> Result<SignedTransaction, Failure> {
         SignedTransaction::sign(self.body(operations, memo)?, &self.key).map_err(|error| match error {
             DecodeError::TooLong { .. } => Failure::usage(format!("the transaction has {error}"))

@@ -1,4 +1,4 @@
-//! Keeps `tx submit`: signed transactions of a file, sent again or for the first time; the same thing either way.
+//! `tx submit`: sends the signed transactions in a file. Sending them again is safe.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl Submit {
         let session = Session::open(global, &self.identity)?;
         self.wait.check(&session)?;
         let network = session.genesis.network_id();
-        // The whole file is read before anything of it is sent: a damaged one is told at once.
+        // Read the whole file first, so that a corrupt file is reported before anything is sent.
         let (mut count, mut last) = (0_u64, None);
         let mut reader = Reader::open(&self.file, network)?;
         for transaction in &mut reader {
@@ -44,9 +44,8 @@ impl Submit {
             count = count.saturating_add(1);
         }
         if reader.torn() {
-            output.note(
-                "the last line of the file was cut off while it was written, so it was never sent; it is left out",
-            );
+            output
+                .note("ignoring the incomplete last line of the file: its write was interrupted, so it was never sent");
         }
         let Some(last) = last else {
             let text = format!("{}: holds no transaction", self.file.display());
@@ -81,7 +80,7 @@ impl Submit {
         result.map_err(|failure| {
             let file = self.file.display();
             failure.hint(format!(
-                "send the file again: quipu tx submit {file}; what was executed stays as it is"
+                "send the file again with `quipu tx submit {file}`; no transaction is executed twice"
             ))
         })?;
         summary.verdict()?;
@@ -96,9 +95,10 @@ fn signed(transaction: quipu_ledger::transaction::SignedTransaction) -> Parcel {
     }
 }
 
-/// A height that every transaction answered before now is not above, and every one sent from now on is.
+/// The current executed height, from a linearizable read. Every transaction acknowledged so far is at or below it, and
+/// every transaction first sent later is above it.
 pub(super) async fn executed_before(session: &Session, timeout: Option<Duration>) -> Result<Height, Failure> {
-    // A linearizable read of any key: the answer's height is what matters.
+    // The key is arbitrary: only the height in the response is used.
     let namespace = Namespace::new("default")?;
     let call = Call::Get {
         namespace,

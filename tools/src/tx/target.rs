@@ -14,19 +14,20 @@ pub(super) struct Target {
     /// The namespace to write to.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
-    /// Key and value are given in hex.
+    /// Interpret the key and any values as hex instead of text.
     #[arg(long)]
     pub(super) hex: bool,
-    /// Write only if the key has no value.
+    /// Write only if the key does not exist.
     #[arg(long, group = "condition")]
     if_absent: bool,
-    /// Write only if the key has a value.
+    /// Write only if the key exists.
     #[arg(long, group = "condition")]
     if_present: bool,
-    /// Write only if the key's current value has this version.
+    /// Write only if the key's current value has this version, as shown by `quipu history` or `quipu get --output
+    /// json`.
     #[arg(long, group = "condition", value_name = "HEIGHT.POSITION", value_parser = read_version)]
     if_version: Option<Version>,
-    /// Write only if the key has this value.
+    /// Write only if the key's current value is VALUE.
     #[arg(long, group = "condition", value_name = "VALUE")]
     if_value: Option<String>,
 }

@@ -1,6 +1,6 @@
-//! Keeps `--wait`: how sure the sender of transactions wants to be before the verb ends.
+//! The `--wait` option: the confirmation level that a `tx` subcommand waits for.
 //!
-//! Invariant: what was committed is told as such, also where no certificate of it comes in time.
+//! A committed transaction is reported as committed even if its certificate does not arrive in time.
 
 use std::time::{Duration, Instant};
 
@@ -16,11 +16,11 @@ use crate::scar;
 use crate::session::{READ_TIMEOUT, Session, unexpected};
 use crate::value::with;
 
-/// What to wait for.
+/// The confirmation level to wait for.
 #[derive(Args, Clone, Copy, Debug)]
 pub(super) struct Wait {
-    /// Wait until the transaction is committed and executed, or until a majority has also certified it, so that a copy
-    /// of the ledger proves it. Exits with 5 if it is committed but no certificate arrives within --timeout (default:
+    /// The confirmation level to wait for. With `certified`, any copy of the ledger that has the certificate can prove
+    /// the transaction. Exits with code 5 if it is committed but no certificate arrives within --timeout (default:
     /// 10s).
     #[arg(long = "wait", value_enum, value_name = "LEVEL", default_value_t)]
     level: Level,
@@ -36,33 +36,34 @@ enum Level {
     Certified,
 }
 
-/// What came of waiting.
+/// The result of waiting for a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Waited {
-    /// Nobody asked for certificates.
+    /// Certification was not requested.
     NotAsked,
     /// Everything up to this height is certified.
     Certified {
         height: Height,
-        /// The last recovery below it: the signers are those whom the organisations chose there.
+        /// The height of the last forced recovery, if any. The certificate's signers are the voters chosen in or after
+        /// that recovery.
         recovered: Option<Height>,
     },
-    /// This height is committed, and not certified yet.
+    /// This height is committed, but was not certified in time.
     NotYet(Height),
 }
 
 impl Wait {
-    /// Whether this network can do what is asked.
+    /// Fails if certification is requested on a network without certificates.
     pub(super) fn check(self, session: &Session) -> Result<(), Failure> {
         if self.level == Level::Committed {
             return Ok(());
         }
         session
             .expect_certificates()
-            .map_err(|failure| failure.hint("leave --wait away"))
+            .map_err(|failure| failure.hint("omit --wait"))
     }
 
-    /// Waits for what is asked of the block at `height`, which is executed.
+    /// Waits until the executed block at `height` reaches the requested level.
     pub(super) async fn block(self, session: &Session, global: &Global, height: Height) -> Result<Waited, Failure> {
         if self.level == Level::Committed {
             return Ok(Waited::NotAsked);
@@ -81,14 +82,14 @@ impl Wait {
                 }
                 Ok(Answer::Certified { .. }) => {}
                 Ok(other) => return Err(unexpected(&other)),
-                // Nobody to ask, or too busy.
+                // No node is reachable, or the nodes are busy.
                 Err(failure) if failure.exit == Exit::Unavailable => tokio::time::sleep(PAUSE).await,
                 Err(failure) => return Err(failure),
             }
         }
     }
 
-    /// Waits for what is asked of everything that was answered before.
+    /// Waits until all transactions acknowledged so far reach the requested level.
     pub(super) async fn all(self, session: &Session, global: &Global) -> Result<Waited, Failure> {
         if self.level == Level::Committed {
             return Ok(Waited::NotAsked);
@@ -98,7 +99,7 @@ impl Wait {
     }
 }
 
-/// The last recovery below the block at `height`.
+/// The height of the last forced recovery up to the block at `height`.
 async fn last_recovery(session: &Session, height: Height, wait: Duration) -> Result<Option<Height>, Failure> {
     let height = Some(height);
     let (found, _) = crate::block::read(session.call(Call::Block { height }, wait).await?)?;
@@ -107,11 +108,11 @@ async fn last_recovery(session: &Session, height: Height, wait: Duration) -> Res
     Ok(recoveries.last().map(|last| last.height))
 }
 
-/// Pause before a node that could not tell is asked again.
+/// Delay before retrying while the nodes are unavailable.
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Waited {
-    /// The answer with what is certified, where that was asked for.
+    /// Adds the certified height to the JSON output, if certification was requested.
     pub(super) fn add_to(self, answer: Value) -> Value {
         let (certified, recovered) = match self {
             Self::NotAsked => return answer,
@@ -128,7 +129,7 @@ impl Waited {
         }
     }
 
-    /// The same for people.
+    /// Appends the certified height to the text output, if there is one.
     pub(super) fn text(self, answer: String) -> String {
         match self {
             Self::NotAsked | Self::NotYet(_) => answer,
@@ -139,13 +140,14 @@ impl Waited {
         }
     }
 
-    /// The failure that a missing certificate is.
+    /// Fails with exit code 5 if the certificate did not arrive in time.
     pub(super) fn verdict(self) -> Result<(), Failure> {
         let Self::NotYet(height) = self else { return Ok(()) };
-        let text = format!("committed at height {height}, but not certified yet: no certificate came in time");
+        let text =
+            format!("committed at height {height}, but not certified yet: timed out waiting for the certificate");
         Err(Failure::new(Exit::Unavailable, "not_certified", text).hint(
-            "it stays committed, nothing need be sent again; `quipu network status` shows up to where each node has a \
-             certificate",
+            "it stays committed, so there is no need to resend it; `quipu network status` shows each node's \
+                 certified height",
         ))
     }
 }

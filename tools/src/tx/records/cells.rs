@@ -76,7 +76,7 @@ impl From<RowError> for Problem {
 pub(super) struct CellReader {
     pub(super) dialect: Dialect,
     lines: Lines,
-    /// Is given one checked row at a time.
+    /// Splits and unescapes one validated row at a time.
     splitter: csv::Reader<VecDeque<u8>>,
 }
 

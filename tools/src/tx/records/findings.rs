@@ -1,4 +1,4 @@
-//! What the reader tells the user: problems that refuse the input, and notes and warnings that do not.
+//! Diagnostics of the record reader: errors that reject the input, and notes and warnings that do not.
 
 use std::fmt::Display;
 use std::io;
@@ -10,7 +10,7 @@ use crate::output::Output;
 /// Longest piece of the user's text that a message repeats, in characters.
 const QUOTED_CHARS: usize = 60;
 
-/// Why an input is refused. `Input::refuse` adds the file's name.
+/// Why an input is rejected. `RecordInput::to_cli_error` adds the file's name.
 #[derive(Debug)]
 pub(crate) enum Problem {
     /// The operating system could not read it.
@@ -25,12 +25,12 @@ pub(crate) enum Problem {
 }
 
 impl Problem {
-    /// A problem of one line. `text` continues the sentence "line N ...".
+    /// An error in one line. `text` continues the sentence "line N ...".
     pub(crate) fn at(line: u64, text: impl Display) -> Self {
         Self::whole(text).in_line(line)
     }
 
-    /// A problem of the whole input.
+    /// An error that concerns the whole input.
     pub(crate) fn whole(text: impl Display) -> Self {
         Self::Content {
             line: None,
@@ -39,7 +39,7 @@ impl Problem {
         }
     }
 
-    /// Replaces the advice to correct the file.
+    /// Replaces the default hint, "correct the file".
     pub(crate) fn advise(mut self, what: impl Display) -> Self {
         if let Self::Content { advice, .. } = &mut self {
             *advice = what.to_string();
@@ -55,7 +55,7 @@ impl Problem {
     }
 }
 
-/// A `Problem` passes through `Read` implementations inside an `io::Error`.
+/// An `InputError` passes through `Read` implementations inside an `io::Error`.
 impl From<Problem> for io::Error {
     fn from(problem: Problem) -> Self {
         Self::other(problem)
@@ -98,7 +98,8 @@ pub(super) fn listed(names: impl Iterator<Item = impl AsRef<str>>) -> String {
     shown.join(", ")
 }
 
-/// Notes (how the input was read) and warnings (what may not be meant). Equal warnings of many lines are counted.
+/// Notes on how the input was read, and warnings about likely mistakes. A warning that repeats on many lines is
+/// reported once, with a count.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Findings {
     notes: Vec<String>,

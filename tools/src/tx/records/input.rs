@@ -1,7 +1,7 @@
 //! A file or a pipe that can be read from its start any number of times.
 //!
 //! An import reads its input to detect the format, to check every record, and to send. A pipe is therefore copied to
-//! an unnamed temporary file, but only as far as a reader has come, so that endless input is refused early.
+//! an unnamed temporary file, but only as far as it has been read, so that endless input is rejected early.
 
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
@@ -73,7 +73,7 @@ impl Input {
         &self.0.name
     }
 
-    /// The failure for a problem of this input.
+    /// Converts an error in this input into a command-line error that names the file.
     pub(crate) fn refuse(&self, problem: Problem) -> Failure {
         match problem {
             Problem::Io(error) => Failure::file(self.name(), "read", &error),
@@ -144,7 +144,9 @@ impl Pipe {
         }
         if self.copied > self.limit {
             let text = format!("is longer than {} MiB, the limit for a pipe", self.limit >> 20);
-            return Err(Problem::whole(text).advise("save it to a file and give that").into());
+            return Err(Problem::whole(text)
+                .advise("save it to a file and pass the file's path")
+                .into());
         }
         Ok(())
     }

@@ -28,7 +28,7 @@ pub(super) fn detect(mut lines: Lines, named_csv: bool) -> Result<Format, Proble
             }
             Ok(Some((_, letter))) if sample.len() < DETECTION_BYTES => sample.push(letter),
             Err(problem) if sample.is_empty() => return Err(problem),
-            // After an error, the reader of the format reports it in its place.
+            // Ignore an error here: the format's reader hits it again and reports it at the right position.
             _ => break,
         }
     }
@@ -58,7 +58,8 @@ pub(super) struct Objects {
     place: Option<Place>,
 }
 
-/// What was read last between the records of a JSON document.
+/// The parser's position between the records of a JSON document: the last token read. The numbers are the line of the
+/// opening bracket.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Place {
     /// Outside of any array.
@@ -211,12 +212,12 @@ fn split_value<T: DeserializeOwned>(text: &str) -> Result<(T, &str), String> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter();
     match values.next() {
         Some(Ok(value)) => Ok((value, text.get(values.byte_offset()..).unwrap_or_default())),
-        // Validation lets only this error through.
+        // This is the only error that can remain after validation.
         _ => Err("is not JSON: a \\u escape is half of a surrogate pair".to_owned()),
     }
 }
 
-/// The members of a valid JSON object, each with the place of its value in `text`.
+/// The members of a valid JSON object, each with the byte range of its value in `text`.
 fn members(text: &str) -> Result<Members, String> {
     let offset = |rest: &str| text.len().saturating_sub(rest.len());
     let (mut members, mut rest) = (Vec::new(), text);

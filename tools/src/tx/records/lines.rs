@@ -46,7 +46,7 @@ pub(super) fn is_padding(letter: char) -> bool {
     letter.is_whitespace() || matches!(letter, BOM | '\u{200b}' | '\u{2060}' | '\u{1a}')
 }
 
-/// The problem of a line or record that exceeds `MAX_RECORD_BYTES`.
+/// The error for a line or record that exceeds `MAX_RECORD_BYTES`.
 pub(super) fn too_long(line: u64, what: &str) -> Problem {
     let limit = MAX_RECORD_BYTES >> 20;
     Problem::at(line, format!("{what} {limit} MiB, the limit for a record"))

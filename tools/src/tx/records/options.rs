@@ -68,7 +68,9 @@ impl Format {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Compression {
+    /// Not compressed.
     None,
+    /// Compressed with gzip.
     Gzip,
 }
 

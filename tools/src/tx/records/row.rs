@@ -30,7 +30,7 @@ pub(crate) struct Row {
 #[derive(Debug)]
 enum Content {
     Cells(Arc<Columns>, StringRecord),
-    /// The text of a JSON object, and the name and place of each member's value.
+    /// The text of a JSON object, and each member's name and the byte range of its value.
     Object(String, Vec<(String, Range<usize>)>),
 }
 
@@ -127,7 +127,7 @@ impl Row {
     }
 }
 
-/// A name without surrounding white space and letter case.
+/// Normalises a field name: trimmed and in lower case.
 pub(super) fn fold(name: &str) -> String {
     name.trim_matches(is_padding).to_lowercase()
 }

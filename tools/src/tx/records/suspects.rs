@@ -28,7 +28,7 @@ const TOTALS: [&str; 12] = [
 ];
 
 pub(super) struct Suspects {
-    /// The header's cells, folded.
+    /// The header's cells, trimmed and in lower case.
     names: Vec<String>,
     /// The header's cells as written, without delimiters.
     written_header: String,
@@ -124,7 +124,7 @@ impl Suspects {
         let is_total = TOTALS.contains(&folded.trim_end_matches(':'));
         let first_word = folded.split([' ', ':']).next().unwrap_or_default();
         let is_first = self.last_key.is_empty();
-        // A row with one value, which has another pattern than the key above it.
+        // Detect a row with a single value whose pattern differs from that of the previous key.
         let is_odd = has_gaps || (key.contains(' ') && !self.keys_have_spaces);
         let is_lone = filled == 1 && is_odd && !is_first && shape(key) != shape(&self.last_key);
         let is_rule = key.len() > 1 && row.cells.as_slice().bytes().all(|byte| b"-=+:` ".contains(&byte));

@@ -1,4 +1,4 @@
-//! The data rows of a CSV file: which columns count, and that every row has all of them.
+//! The data rows of a CSV file: selects the columns to read, and checks that every row has all of them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
