@@ -14,7 +14,7 @@ use crate::output::format::{Contacts, read_contacts, read_duration, read_namespa
 /// Options accepted by every subcommand.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Global {
-    /// Output format. JSON output is one object; errors are then JSON too, on standard error.
+    /// Output format. With json, errors are JSON objects too, on standard error.
     #[arg(
         long,
         global = true,
@@ -34,8 +34,8 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) network: Option<PathBuf>,
-    /// A node to ask first, as shown by `quipu node list`. Needed if the nodes of the genesis have moved or are gone.
-    /// KEY is 64 hex digits or a public key file. Can be repeated.
+    /// A seed node to try first, with its key and address as shown by `quipu node list`. Needed if the nodes in the
+    /// genesis have moved or are gone. KEY is 64 hex digits or a public key file. Can be repeated.
     #[arg(
         long = "contact",
         global = true,
@@ -45,14 +45,14 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) contacts: Vec<Contacts>,
-    /// How long to wait for the network (default: 10s for reads, 30s for a transaction, 120s for each transaction of a
-    /// bulk submission).
+    /// How long to wait for the network, such as 500ms, 30s or 2min (default: 10s for reads, 30s for a transaction or a
+    /// membership change, 120s for each transaction of a bulk submission, 60s for `watch` and for starting nodes).
     #[arg(long, global = true, value_name = "TIME", value_parser = read_duration)]
     pub(crate) timeout: Option<Duration>,
 }
 
 impl Global {
-    /// The contacts of every `--contact`.
+    /// The seed nodes from all `--contact` options.
     pub(crate) fn contacts(&self) -> Vec<Contact> {
         self.contacts.iter().flat_map(|contacts| contacts.0.clone()).collect()
     }
@@ -61,7 +61,8 @@ impl Global {
 /// The identity used to connect to the network.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Identity {
-    /// The key file of a member (default for a development network: its client.key).
+    /// The private key file of a member, used to connect and to sign transactions (default for a development network:
+    /// its client.key).
     #[arg(
         id = "identity",
         long = "key",
@@ -73,7 +74,7 @@ pub(crate) struct Identity {
     pub(crate) key: Option<PathBuf>,
 }
 
-/// Takes an empty path as well: an empty variable of the environment means the same as none.
+/// A path parser that accepts an empty value, so that an empty environment variable can be treated as unset.
 pub(crate) fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(PathBuf::from)
 }
@@ -103,7 +104,7 @@ pub(crate) struct Reading {
     /// The namespace to read from.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     pub(crate) namespace: Namespace,
-    /// The key or prefix is given in hex.
+    /// Interpret the key or prefix as hex instead of text.
     #[arg(long)]
     pub(crate) hex: bool,
     /// Consistency level of the read.

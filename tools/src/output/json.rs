@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::format::{bytes_json, version_json};
 
-/// A membership, as every verb writes it.
+/// The JSON form of a membership, shared by all subcommands.
 pub(crate) fn membership_json(membership: &Membership) -> Value {
     let organisations = membership.organisations.iter();
     let organisations: Vec<Value> = organisations
@@ -35,7 +35,7 @@ pub(crate) fn membership_json(membership: &Membership) -> Value {
     })
 }
 
-/// A node, as every verb writes it.
+/// The JSON form of a node within a membership.
 pub(crate) fn node_json(node: &quipu_ledger::membership::Node) -> Value {
     json!({
         "slot": node.slot.to_string(),

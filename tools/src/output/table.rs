@@ -2,7 +2,7 @@
 
 use comfy_table::{Table, presets};
 
-/// A table without frames: it can be read, and cut by programs.
+/// A table without borders, so that scripts can split its columns.
 pub(crate) fn table(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(header);

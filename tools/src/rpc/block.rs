@@ -19,7 +19,7 @@ pub(crate) struct Executed {
     pub(crate) outcomes: Vec<Outcome>,
 }
 
-/// The block in an answer, and the last executed height.
+/// Decodes a block response into the block, if the node has executed it, and the node's last executed height.
 pub(crate) fn read(answer: Answer) -> Result<(Option<Executed>, Height), Failure> {
     let Answer::Block {
         block,
@@ -30,13 +30,17 @@ pub(crate) fn read(answer: Answer) -> Result<(Option<Executed>, Height), Failure
         return Err(unexpected(&answer));
     };
     let Some(bytes) = block else { return Ok((None, height)) };
-    let block = block::Block::decode(&bytes)
-        .map_err(|error| Failure::general("protocol", format!("the node sent something that is no block: {error}")))?;
+    let block = block::Block::decode(&bytes).map_err(|error| {
+        Failure::general(
+            "protocol",
+            format!("the node sent a block that cannot be decoded: {error}"),
+        )
+    })?;
     Ok((Some(Executed { block, outcomes }), height))
 }
 
 impl Executed {
-    /// As `block show` and `watch` write it. `origins` are those of its transactions.
+    /// The JSON form used by `block show` and `watch`. `origins` has one entry per transaction, in order.
     pub(crate) fn detailed_json(&self, origins: &[Origin]) -> Value {
         let details = self.receipts(origins);
         let details = details.map(|(receipt, origin)| Origin::transaction_json(Some(origin), &receipt));
@@ -138,7 +142,7 @@ impl Executed {
     }
 }
 
-/// The stable word for a kind of block.
+/// The name of a block kind in output. Scripts depend on these names.
 pub(crate) const fn kind_text(kind: Kind) -> &'static str {
     match kind {
         Kind::Opening => "opening",
@@ -147,7 +151,7 @@ pub(crate) const fn kind_text(kind: Kind) -> &'static str {
     }
 }
 
-/// The stable word for what came of a transaction: `applied`, or the code of the reason.
+/// The name of a transaction outcome in output: `applied`, or the failure code. Scripts depend on these names.
 pub(crate) const fn outcome_text(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::Applied => "applied",

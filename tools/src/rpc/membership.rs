@@ -12,27 +12,27 @@ use crate::args::{Global, Identity};
 use crate::error::Failure;
 use crate::session::{READ_TIMEOUT, Session};
 
-/// The membership in force, as a node has executed it.
+/// The active membership, as executed by a node.
 #[derive(Clone, Debug)]
 pub(crate) struct InForce {
-    /// The block that carries it.
+    /// The block that contains the membership.
     pub(crate) block: Block,
     pub(crate) membership: Membership,
 }
 
 impl InForce {
-    /// What `block` carries.
+    /// Extracts the membership from `block`. Fails if it is not a membership block.
     pub(crate) fn of(block: Block) -> Result<Self, Failure> {
         let Some(membership) = block.membership().cloned() else {
             return Err(Failure::general(
                 "protocol",
-                "the node sent a block without a membership for one with it",
+                "the node responded to a membership request with a block that contains no membership",
             ));
         };
         Ok(Self { block, membership })
     }
 
-    /// Asks any node.
+    /// Reads the active membership from any node.
     pub(crate) async fn read(client: &Client, wait: Duration) -> Result<Self, Failure> {
         let answer = match client.call(Call::Membership, wait).await? {
             Answer::Unavailable(unavailable) => return Err(unavailable.into()),
@@ -43,14 +43,14 @@ impl InForce {
         Self::of(found.block)
     }
 
-    /// Connects to the network that the command line names, and reads its membership.
+    /// Connects to the network given on the command line and reads its membership.
     pub(crate) fn fetch(global: &Global, identity: &Identity) -> Result<Self, Failure> {
         let session = Session::open(global, identity)?;
         session.run(Self::read(&session.client, global.timeout.unwrap_or(READ_TIMEOUT)))
     }
 
-    /// Who takes part now, and a client to them. If no node says so within `wait`: the founders, and the session's
-    /// client, which knows of rotated keys.
+    /// Returns the active membership and a client for its nodes. If no node responds within `wait`, returns the genesis
+    /// membership and the session's client, which knows about rotated keys.
     pub(crate) async fn or_founders(session: &Session, wait: Duration) -> Result<(Membership, Client), Failure> {
         session.client.resolve_names().await;
         let Ok(Self { membership, .. }) = Self::read(&session.client, wait).await else {
@@ -60,7 +60,7 @@ impl InForce {
         Ok((membership, client))
     }
 
-    /// The request that the block belongs to, and whether it is carried out.
+    /// The hash of the request that produced this block, and whether the change is complete (false in the joint phase).
     pub(crate) fn request(&self) -> Option<(Hash, bool)> {
         let Items::Membership(record) = &self.block.body().items else {
             return None;

@@ -1,4 +1,4 @@
-//! Keeps `block show`: one block of the chain, and how blocks look in output.
+//! `block show`, and the text and JSON forms of a block.
 
 use clap::{Args, Subcommand};
 use quipu_client::protocol::Call;
@@ -16,7 +16,10 @@ use crate::session::{READ_TIMEOUT, Session};
 /// Inspect blocks.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Block {
-    /// Show an executed block.
+    /// Show a block and its transactions.
+    ///
+    /// Prints the header, then one line per transaction with its position, id, outcome, sender and operations. Exits
+    /// with code 4 if the block has not been executed yet.
     Show(Show),
 }
 
@@ -45,7 +48,7 @@ impl Show {
             let (executed, last) = read(session.call(call, wait).await?)?;
             let Some(executed) = executed else {
                 let height = self.height.unwrap_or(last);
-                let text = format!("block {height} is not executed yet; the last executed one is {last}");
+                let text = format!("block {height} is not executed yet; the last executed block is {last}");
                 return Err(Failure::new(Exit::NotFound, "not_found", text).hint("`quipu watch` waits for new blocks"));
             };
             let origins = Origins::new(&session, wait).of_block(&executed).await?;

@@ -1,4 +1,4 @@
-//! Keeps `get`: the value of a key, now or as it was after a block, and with `--proof` what shows that it is true.
+//! `get`: reads the current or a historical value of a key, optionally with a proof.
 
 mod namespace;
 
@@ -22,7 +22,7 @@ use crate::session::{READ_TIMEOUT, Session, unexpected};
 pub(crate) struct Get {
     /// The key to read.
     key: String,
-    /// Read the state as it was after the block at this height.
+    /// Read the state as it was after the block at this height (default: the latest state).
     #[arg(long, value_name = "HEIGHT")]
     at: Option<Height>,
     /// Print only the value's bytes, without a trailing newline.
@@ -65,7 +65,7 @@ impl Get {
                 display::in_line(self.key.as_bytes())
             );
             return Err(Failure::new(Exit::NotFound, "not_found", text)
-                .hint("`quipu scan` lists the keys; `quipu history` tells whether it was deleted"));
+                .hint("`quipu scan` lists the keys; `quipu history` shows whether this one was deleted"));
         };
         if self.raw {
             output.bytes(&entry.value)?;
@@ -81,7 +81,7 @@ impl Get {
         Ok(())
     }
 
-    /// What a node says.
+    /// Reads the key without a proof. Returns its entry, if any, and the height of the state that was read.
     async fn read(&self, session: &Session, global: &Global, key: Vec<u8>) -> Result<(Option<Entry>, Height), Failure> {
         let call = Call::Get {
             namespace: self.reading.namespace.clone(),
@@ -98,8 +98,8 @@ impl Get {
     }
 }
 
-/// A height that is not there yet.
+/// Converts the node's rejection of an `--at` height that it has not executed into a "not found" error.
 fn not_yet(failure: &Failure) -> Failure {
     let message = failure.message.replace("the call is not valid: ", "");
-    Failure::new(Exit::NotFound, "not_found", message).hint("`quipu block show` tells the last executed height")
+    Failure::new(Exit::NotFound, "not_found", message).hint("`quipu block show` shows the last executed height")
 }

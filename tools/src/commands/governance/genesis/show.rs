@@ -1,4 +1,4 @@
-//! Keeps `genesis show`: who takes part under which rules, for people to read before they sign.
+//! `genesis show`: prints the participants and parameters of a genesis, for review before signing.
 
 use std::path::PathBuf;
 
@@ -25,7 +25,10 @@ impl Show {
     pub(super) fn run(&self, output: Output) -> Result<(), Failure> {
         let document = GenesisDocument::read(&self.file)?;
         let genesis = document.validate().map_err(|findings| {
-            Failure::general("unsound", format!("{} is not sound:\n{findings}", self.file.display()))
+            Failure::general(
+                "unsound",
+                format!("{} is not a valid genesis:\n{findings}", self.file.display()),
+            )
         })?;
         let network = genesis.network_id().to_string();
         let unsigned = super::unsigned(&document);
