@@ -1,7 +1,7 @@
-//! Keeps what the engine knows of a block and of a membership: an id, a parent, a size, who votes.
+//! The engine's view of blocks and of the membership.
 //!
-//! Invariant: the engine never makes, signs or opens a block; it orders blocks that its host made at the tip.
-//! Leaves the content to the host (in the product: `ledger`, joined in `node`).
+//! The engine never builds or signs a block and never looks at its contents. It only orders blocks that the host built
+//! on the tip. In a real node, the ledger crate defines the contents.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,43 +12,43 @@ use serde::{Deserialize, Serialize};
 
 /// A block as the engine sees it. Cloning must be cheap (share the bytes).
 pub trait Block: Clone + fmt::Debug {
-    /// Height, term and hash.
+    /// The block's height, term and hash.
     fn id(&self) -> BlockId;
-    /// Hash of the block before it.
+    /// The hash of the parent block.
     fn previous(&self) -> Hash;
-    /// Whether it opens a term and carries the votes of it.
+    /// Whether this is an opening block: the first block of a term, which carries the votes that elected the leader.
     fn is_opening(&self) -> bool;
-    /// Its length on the wire, in bytes. Windows and batches are counted in it.
+    /// The encoded size in bytes, which counts against the send window and the batch limit.
     fn size(&self) -> u64;
-    /// For a membership block: the configuration that is in force from this block on.
+    /// The configuration that takes effect at this block, or `None` if it is not a membership block.
     fn configuration(&self) -> Option<Configuration>;
 }
 
-/// Who votes and who only listens. In force from the append of the membership block that carries it.
+/// The voters and learners of a cluster. A configuration takes effect as soon as its membership block is appended.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
-    /// The voters; while joint, the incoming ones.
+    /// The voters. In a joint configuration, the incoming voters.
     pub voters: BTreeSet<Slot>,
-    /// The former voters while joint; empty otherwise.
+    /// The outgoing voters of a joint configuration. Empty otherwise.
     pub outgoing: BTreeSet<Slot>,
-    /// Those who receive blocks and never count.
+    /// Nodes that receive blocks but never count towards a quorum.
     pub learners: BTreeSet<Slot>,
 }
 
 impl Configuration {
-    /// Whether two majorities decide, each by itself.
+    /// Whether this is a joint configuration, which needs a majority of both the incoming and the outgoing voters.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether `slot` counts, in one majority or in both.
+    /// Whether `slot` is an incoming or outgoing voter.
     #[must_use]
     pub fn votes(&self, slot: Slot) -> bool {
         self.voters.contains(&slot) || self.outgoing.contains(&slot)
     }
 
-    /// Whether `slot` belongs to it, be it that it only listens.
+    /// Whether `slot` is a voter or a learner.
     #[must_use]
     pub fn names(&self, slot: Slot) -> bool {
         self.votes(slot) || self.learners.contains(&slot)

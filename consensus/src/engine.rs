@@ -1,6 +1,7 @@
-//! Keeps the trait of an ordering engine, what it starts from and what it shows of itself.
+//! The [`Engine`] trait, with the engine's initial state, settings and status.
 //!
-//! Invariant: `step` is a pure function of the engine, the time, the chance and the input.
+//! Invariant: `step` is deterministic. Its result depends only on the engine's state, the time, the random source and
+//! the input.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +12,12 @@ use crate::input::{Entropy, Input, Tick};
 use crate::message::{Promise, Report};
 use crate::output::{Output, VoteRecord};
 
-/// An ordering engine.
+/// A consensus engine that orders blocks without performing any I/O.
 pub trait Engine {
-    /// What it orders.
+    /// The type of block that the engine orders.
     type Block: Block;
 
-    /// Takes one input; what is to be done is appended to `out`, in order.
+    /// Processes one input and appends the resulting outputs to `out`, in the order in which the host must start them.
     fn step(
         &mut self,
         now: Tick,
@@ -25,13 +26,14 @@ pub trait Engine {
         out: &mut Vec<Output<Self::Block>>,
     );
 
-    /// Where it stands. Cheap: for metrics and the invariant checkers.
+    /// The current role, term and log positions. Cheap enough for metrics and for the invariant checkers.
     fn status(&self) -> Status;
 
-    /// Where the next block belongs; `None` unless this node leads and has room for more uncommitted bytes.
+    /// The position of the next block, or `None` if this node cannot propose now: for example, it is not the leader, is
+    /// transferring leadership or has reached the limit of uncommitted bytes.
     fn proposal(&self) -> Option<Proposal>;
 
-    /// A block that is still in memory.
+    /// The block at `height`, if it is still in memory.
     fn block(&self, height: Height) -> Option<&Self::Block>;
 
     /// A hint that the link to `peer` is still transmitting earlier messages, so their answers are late and not lost.
@@ -39,149 +41,155 @@ pub trait Engine {
     fn link_is_busy(&mut self, _now: Tick, _peer: Slot) {}
 }
 
-/// Where the next block belongs.
+/// The position at which the leader may propose its next block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// The term that it is proposed in.
+    /// The term that the block must have.
     pub term: Term,
-    /// The block that it follows on.
+    /// The parent of the block, which is the leader's tip.
     pub parent: BlockId,
-    /// Whether it must be the opening block.
+    /// Whether the block must be the term's opening block.
     pub opening: bool,
-    /// Membership block in force at `parent`.
+    /// The height of the membership block in effect at `parent`.
     pub membership: Height,
-    /// Which membership block may stand here.
+    /// The kind of membership block that is allowed at this position.
     pub change: Change,
 }
 
-/// Which membership block a leader may propose now. It may always propose another block instead.
+/// The kind of membership block that the leader may propose now. It may always propose an ordinary block instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// None: one is under way, or this leader has not committed a block of its own term yet (M-1).
+    /// No membership block: a change is in progress, or the leader has not yet committed a block of its own term (M-1).
     None,
-    /// One that begins a change: `outgoing` are the voters in force, `voters` whoever is to follow them.
+    /// A joint block, which starts a change. Its `outgoing` must be the current voters, and its `voters` are the new
+    /// ones.
     Joint,
-    /// The one that ends the change under way: `outgoing` is empty, everybody else is as in the joint one. Whether
-    /// that is certified is the host's business.
+    /// The final block of the change in progress. Its `outgoing` must be empty, and its voters and learners must equal
+    /// those of the joint block. The host must check that the joint block is certified.
     Final,
 }
 
-/// What an engine starts from: all of it read from the store.
+/// The persistent state from which an engine starts. The host loads it from disk.
 #[derive(Clone, Debug)]
 pub struct Restored<B> {
-    /// This node.
+    /// This node's slot.
     pub slot: Slot,
-    /// Its data directory.
+    /// The identifier of this node's data directory.
     pub incarnation: Incarnation,
-    /// The number of the last start that was claimed ([`crate::output::LogOperation::Start`]).
+    /// The last start number that was recorded ([`crate::output::LogOperation::Start`]).
     pub starts: u64,
-    /// Term and vote.
+    /// The stored term and vote.
     pub vote: VoteRecord,
-    /// Where each term begins: (term, first height), ascending, the whole chain.
+    /// The first height of each term in the whole chain, as (term, height) in ascending order.
     pub terms: Vec<(Term, Height)>,
-    /// The block before `blocks`; block 0 where `blocks` begins at 1.
+    /// The parent of the first of `blocks`. This is block 0 if `blocks` starts at height 1.
     pub base: BlockId,
-    /// The end of the chain, at least everything above `commit_hint`.
+    /// A suffix of the log that includes at least every block above `commit_hint`.
     pub blocks: Vec<B>,
-    /// Committed at least up to here.
+    /// A lower bound on the commit height.
     pub commit_hint: Height,
-    /// The membership in force at `base`, and the height of its block.
+    /// The height of the membership block in effect at `base`, and its configuration.
     pub configuration: (Height, Configuration),
-    /// What the peers were seen to promise.
+    /// The promises that this node has recorded for its peers.
     pub promises: BTreeMap<Slot, Promise>,
-    /// What this node noted of its own promises beside the store, where it did: the store may have lost its end (D-4).
+    /// This node's own promise from the watermark file, if there is one. It reveals whether the log has lost its tail
+    /// (D-4).
     pub watermark: Option<Promise>,
-    /// The block that a recovery had still to get ([`crate::output::LogOperation::Recover`]), where it did not end.
+    /// The block that an unfinished recovery from lost writes still needs ([`crate::output::LogOperation::Recover`]).
     pub recovering: Option<BlockId>,
-    /// The last block that this node signed, and in which view ([`crate::output::LogOperation::Signed`]).
+    /// The term and block of this node's last commit signature ([`crate::output::LogOperation::Signed`]).
     pub signed: Option<(Term, BlockId)>,
-    /// Where the membership at `base` does not name this node, and an earlier one did: the block that removed it.
+    /// The height of the block that removed this node, if it was once a member but is not in the membership at `base`.
     pub retired: Option<Height>,
 }
 
-/// Times and limits of an engine.
+/// The timeouts and size limits of an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Shortest election timeout, ms.
+    /// The minimum election timeout, in ms.
     pub election_min_ms: u64,
-    /// Longest election timeout, ms.
+    /// The maximum election timeout, in ms.
     pub election_max_ms: u64,
-    /// Longest silence of a leader, ms.
+    /// The heartbeat interval, in ms.
     pub heartbeat_ms: u64,
-    /// How long blocks may wait for their commit, or be committed before the own disk has them, until a leader gives
-    /// way, ms: several election timeouts.
+    /// The stall timeout, in ms. A leader gives up leadership if blocks wait this long to commit, or if its disk lags
+    /// behind the commit height for most of this period. It should be several election timeouts.
     pub stall_ms: u64,
-    /// How long a start waits for every voter's hello before a majority is enough, ms.
+    /// How long a starting node waits for a `Welcome` from every voter before it settles for a quorum, in ms.
     pub hello_wait_ms: u64,
-    /// Most bytes of blocks in one message (one block at least).
+    /// The maximum bytes of blocks per `Append`. A larger block is sent alone.
     pub append_bytes: u64,
-    /// Most bytes in flight to one peer.
+    /// The maximum unacknowledged bytes of blocks per peer.
     pub window_bytes: u64,
-    /// Most uncommitted bytes before the leader takes no more.
+    /// The bytes of uncommitted blocks at which the leader stops accepting proposals.
     pub uncommitted_bytes: u64,
-    /// Most bytes of committed blocks kept in memory for those who are a little behind.
+    /// The maximum bytes of committed blocks cached in memory for followers that lag slightly.
     pub cache_bytes: u64,
-    /// How many blocks a peer may lack and be near: a learner that stays near can be promoted (M-11).
+    /// How many blocks a peer may lag and still count as caught up. A learner must stay caught up to be promoted
+    /// (M-11).
     pub near_blocks: u64,
 }
 
-/// Where an engine stands.
+/// The state of an engine at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// This node.
+    /// This node's slot.
     pub slot: Slot,
-    /// Its role.
+    /// The current role.
     pub role: Role,
-    /// Its term.
+    /// The current term.
     pub term: Term,
-    /// Whom it believes to lead.
+    /// The leader of the current term, if known.
     pub leader: Option<Slot>,
-    /// Its last block, durable or not.
+    /// The last block in the log, durable or not.
     pub tip: BlockId,
-    /// Its last durable block.
+    /// The last block that is durable on this node.
     pub durable: BlockId,
-    /// The last block that it knows to be committed.
+    /// The last block known to be committed.
     pub commit: BlockId,
-    /// Height of the membership block in force.
+    /// The height of the membership block in effect.
     pub membership: Height,
-    /// The committed membership block that removed this node, where it was not added again since.
+    /// The height of the committed membership block that removed this node, unless it has been added again since.
     pub retired: Option<Height>,
-    /// At a leader: what it knows of each peer.
+    /// The replication progress of each peer. Empty unless this node is the leader.
     pub peers: BTreeMap<Slot, PeerStatus>,
 }
 
-/// Roles as an operator sees them.
+/// A node's role, as shown to operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Started, has not heard enough hellos: takes no part in deciding.
+    /// Has not finished the startup handshake, and so does not vote or acknowledge blocks yet.
     Waiting,
-    /// Knows that it forgot a promise: fetches only.
+    /// Has detected lost writes. Receives blocks, but does not vote, acknowledge or sign.
     Recovering,
-    /// Follows.
+    /// Accepts blocks from the leader, or waits for one to be elected.
     Follower,
-    /// Asks whether it could win.
+    /// Runs a pre-vote to find out whether it could win an election.
     PreCandidate,
-    /// Asks for votes.
+    /// Requests votes for a new term.
     Candidate,
-    /// Leads.
+    /// Proposes and replicates blocks.
     Leader,
-    /// Is no member any more, and knows it: answers, and never stands again unless it is added again.
+    /// Knows that it has been removed from the membership. Still responds, but does not campaign unless it is added
+    /// again.
     Retired,
 }
 
-/// What a leader knows of a peer.
+/// The leader's replication progress for one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Durable there, and equal to the leader's chain. Invariant: never beyond the peer's durable tip (I10).
+    /// The match index: the peer's log is durable and equal to the leader's up to this height. Invariant: never above
+    /// the peer's durable height (I10).
     pub matched: Height,
     /// The next height to send. Invariant: above `matched`.
     pub next: Height,
-    /// Bytes of blocks that are on their way there. Invariant: they fit the window, or it is one block (L4).
+    /// Bytes of blocks sent but not yet acknowledged. Invariant: within the send window, unless it is a single block
+    /// (L4).
     pub in_flight: u64,
-    /// Answered within the last election timeout.
+    /// Whether the peer responded within the maximum election timeout.
     pub active: bool,
-    /// Since when it has answered and lacked at most [`Settings::near_blocks`], without a break.
+    /// Since when the peer has continuously responded and lagged by at most [`EngineSettings::near_blocks`].
     pub near_since: Option<Tick>,
-    /// What it last said to have executed.
+    /// The peer's latest execution report.
     pub executed: Report,
 }

@@ -1,6 +1,6 @@
-//! Keeps what can happen to an engine. Time and chance come in as arguments of `Engine::step`, never from inside.
+//! The inputs of an engine. Time and randomness are passed separately, as arguments of `Engine::step`.
 //!
-//! Invariant: the host feeds completions (`Persisted`) in the order of the writes that they answer.
+//! Invariant: the host reports write completions (`Persisted`) in the order of the writes.
 
 use std::collections::BTreeSet;
 
@@ -9,143 +9,148 @@ use quipu_crypto::id::{BlockId, Height, Slot};
 
 use crate::message::{Message, Report};
 
-/// Milliseconds on a clock that only ever goes forward. Its zero means nothing.
+/// A time on a monotonic clock, in milliseconds from an arbitrary origin.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Tick(pub u64);
 
 impl Tick {
-    /// `ms` later; stays at the end of time rather than wrapping.
+    /// The time `ms` milliseconds later. Saturates on overflow.
     #[must_use]
     pub const fn plus(self, ms: u64) -> Self {
         Self(self.0.saturating_add(ms))
     }
 
-    /// How many ms `self` is after `earlier`; zero where it is not.
+    /// The milliseconds since `earlier`, or zero if `earlier` is later than `self`.
     #[must_use]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// One connection to a peer. A later connection has a larger number; what comes from an older one is dropped.
+/// The number of one connection to a peer. Later connections have higher numbers, and messages from older ones are
+/// dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SessionId(pub u64);
 
-/// Number of a write that the engine asked for; the next is one more.
+/// The sequence number of a log write. The engine numbers its writes consecutively.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PersistSeq(pub u64);
 
-/// Names a question for blocks that the engine no longer holds in memory.
+/// Identifies a request to the host to load blocks that are no longer in the engine's memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FetchId(pub u64);
 
-/// Names a read that waits for its height.
+/// Identifies a linearizable read that waits for its read index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReadTicket(pub u64);
 
-/// Where chance comes from: a seeded generator in the simulator, the system's in the node.
+/// A source of randomness: a seeded generator in the simulator, and the system's in a real node.
 pub trait Entropy {
-    /// A number drawn evenly from 0 to `bound - 1`; 0 where `bound` is 0.
+    /// A uniformly random number in `0..bound`, or 0 if `bound` is 0.
     fn below(&mut self, bound: u64) -> u64;
 }
 
-/// What happened.
+/// An event that the host passes to the engine.
 #[derive(Clone, Debug)]
 pub enum Input<B> {
-    /// Time passed. At least once per tenth of the election timeout.
+    /// Time has passed. The host must send this at least ten times per election timeout.
     Tick,
-    /// A peer can be reached under a new session.
+    /// A new session with a peer has been established.
     PeerUp {
-        /// Who.
+        /// The connected peer.
         peer: Slot,
-        /// The new connection; larger than every one before with this peer.
+        /// The new session. Its number must be higher than that of every earlier session with this peer.
         session: SessionId,
     },
-    /// That session ended.
+    /// A session with a peer has ended.
     PeerDown {
-        /// Who.
+        /// The disconnected peer.
         peer: Slot,
-        /// The connection that ended.
+        /// The session that ended.
         session: SessionId,
     },
-    /// A message that the host has verified: blocks' signatures, votes' signatures, `executed` quadruples.
+    /// A message from a peer. The host must already have verified its block signatures, vote signatures and execution
+    /// commitments.
     Receive {
-        /// Whose key the connection has.
+        /// The sender, as authenticated by the connection's key.
         from: Slot,
-        /// The connection that it came over.
+        /// The session on which the message arrived.
         session: SessionId,
-        /// What was said.
+        /// The verified message.
         message: Message<B>,
     },
-    /// A block that the host made at [`crate::engine::Engine::proposal`], in the same turn; first of all the opening
-    /// block. A block that does not stand exactly there, or a membership block that may not, is a mistake of the host:
-    /// the engine halts.
+    /// A new block that the host built for [`crate::engine::Engine::proposal`], with no other input in between. The
+    /// first block of a term must be the opening block. The engine halts if the block does not match the proposal, or
+    /// is a membership block that is not allowed there.
     Propose {
-        /// The block.
+        /// The block to append and replicate.
         block: B,
-        /// The peers whose clients wait for it: they hear of its commit at once. The others hear of it with the next
-        /// blocks, or with the next tick, for a message of its own costs all that a small block does.
+        /// The peers whose clients wait for this block. They are notified as soon as it commits. Other peers learn of
+        /// the commit with the next blocks or on the next tick, because a separate message costs as much as a small
+        /// block.
         awaited_by: BTreeSet<Slot>,
     },
-    /// The write `seq` and all before it are done, and durable where a sync was asked for.
+    /// All writes up to `seq` are complete, and durable if they asked for a sync.
     Persisted {
-        /// The last of them.
+        /// The last completed write.
         seq: PersistSeq,
     },
-    /// A write failed: the engine halts (rule P9).
+    /// A write failed. The engine halts (rule P9).
     PersistFailed {
-        /// Which.
+        /// The write that failed.
         seq: PersistSeq,
     },
-    /// Answer to `Output::Fetch`: blocks in order, the first one's parent beside them. Empty where there are none.
+    /// The response to `Output::Fetch`.
     Loaded {
-        /// The question.
+        /// The request that this responds to.
         fetch: FetchId,
-        /// Parent of the first block.
+        /// The parent of the first block.
         previous: BlockId,
-        /// The blocks.
+        /// Consecutive blocks in height order. Empty if the store does not have them.
         blocks: Vec<B>,
     },
-    /// This node has executed up to here.
+    /// This node has executed more blocks.
     Executed {
-        /// The height, and what the others are to compare.
+        /// The executed height and the digest of its result, to be reported to the leader.
         report: Report,
     },
-    /// A client wants to read what is committed now.
+    /// A client requests a linearizable read.
     Read {
-        /// Names it in the answer.
+        /// Identifies the read in the resulting `ReadReady` or `ReadLost` output.
         ticket: ReadTicket,
     },
-    /// Hand leadership over (to `to`, or to the best follower), e.g. before a stop.
+    /// A request to transfer leadership, for example before a shutdown.
     Transfer {
-        /// To whom; `None` for the voter that holds most.
+        /// The target, or `None` for the most up-to-date voter that is responding.
         to: Option<Slot>,
     },
-    /// A certificate is wanted: of a leader, the next block that is proposed, or the tip where none is within a contact
-    /// interval, is the one that all voters sign ([`crate::output::Output::Sign`]). Asked again, it is another one.
+    /// The leader's host wants a commit certificate. Voters will be asked to sign ([`crate::output::Output::Sign`]) the
+    /// next proposed block, or the tip if none is proposed within a heartbeat interval. A later request selects a new
+    /// block.
     Certify,
-    /// The signatures for a block suffice: the leader asks for none up to its height any more.
+    /// The host has a quorum of signatures for a block, so the leader stops requesting signatures up to its height.
     Certified {
-        /// The height of the block.
+        /// The height of the certified block.
         height: Height,
     },
-    /// The host found the leader of the current term to be wrong (another `executed`, a forged block): treat it as
-    /// failed for this term.
+    /// The host caught the current leader sending an invalid block or a wrong execution commitment. The engine treats
+    /// that leader as failed for the rest of the term.
     Distrust {
-        /// Whom.
+        /// The leader to ignore.
         leader: Slot,
     },
-    /// Whether this node may campaign (its clock is sound). True at start.
+    /// Whether this node may campaign. The host forbids it while the node's clock is wrong, for example. Initially
+    /// true.
     MayCampaign(bool),
-    /// Whether the disk has room for more blocks (D-8). True at start. Without, a leader hands over and a follower
-    /// takes no blocks; votes are still given, they need next to nothing.
+    /// Whether the disk has space for more blocks (D-8). Initially true. While false, a leader transfers leadership and
+    /// a follower accepts no blocks. The node still votes, because a vote needs almost no space.
     MayAppend(bool),
-    /// The stored block at this height of the chain cannot be read, or is not the one that stood there: the engine
-    /// asks the peers for the block of that hash (R-18, D-3). Reported again, it is the same report.
+    /// A stored block is unreadable or has the wrong hash. The engine requests it from peers by hash (R-18, D-3).
+    /// Reporting the same block again is harmless.
     Damaged {
-        /// Where.
+        /// The height of the corrupt block.
         height: Height,
-        /// The hash that the chain has there: from the header beside it, or from the block above.
+        /// The block's correct hash, taken from its separately stored header or from its child.
         hash: Hash,
     },
 }

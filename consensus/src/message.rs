@@ -1,8 +1,9 @@
-//! Keeps the messages between engines. `B` is a block: decoded in the engine, bytes on the wire (`map_blocks`).
+//! The messages between engines. The block type `B` is a decoded block in the engine and bytes on the wire (see
+//! `map_blocks`).
 //!
-//! Invariants: enums grow only at the end (postcard discriminants are part of the wire format); an answer that says no
-//! is a type of its own, so it can never raise what the leader believes to be stored.
-//! Leaves envelope, length caps and signatures to the host.
+//! Add enum variants only at the end, because postcard's discriminants are part of the wire format. A rejection is a
+//! separate type from an acknowledgement, so that it can never advance the leader's match index. The host is
+//! responsible for framing, length limits and signatures.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term};
@@ -10,40 +11,40 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::Configuration;
 
-/// What engines say to each other.
+/// A message from one engine to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message<B> {
-    /// Leader to follower: blocks, or none (a contact).
+    /// Leader to follower: blocks to append, or a heartbeat if there are none.
     Append(Append<B>),
-    /// Follower to leader: stored durably up to here.
+    /// Follower to leader: acknowledges an `Append` whose blocks are now durable.
     Accepted(Accepted),
-    /// Follower to leader: does not fit; try from here.
+    /// Follower to leader: rejects an `Append`, with a hint of where to retry.
     Rejected(Rejected),
-    /// Would you vote for me? Changes nothing at the asked.
+    /// Asks whether the receiver would grant a vote. Does not change the receiver's term or vote.
     PreVote(VoteRequest),
-    /// Answer to [`Message::PreVote`]; never signed.
+    /// The response to [`Message::PreVote`]. It is never signed.
     PreVoteAnswer(VoteAnswer),
-    /// Vote for me.
+    /// A candidate's request for a vote.
     RequestVote(VoteRequest),
-    /// Answer to [`Message::RequestVote`]; a granted one is signed by the host when it leaves.
+    /// The response to [`Message::RequestVote`]. The host signs a granted vote before sending it.
     VoteAnswer(VoteAnswer),
-    /// At start: who I am and where I stand; what do you remember of me?
+    /// The startup handshake: asks which promises the receiver has recorded for the sender.
     Hello(Hello),
-    /// Answer to [`Message::Hello`].
+    /// The response to [`Message::Hello`].
     Welcome(Welcome),
-    /// The leader asks its best follower to campaign at once.
+    /// Leader to follower: campaign immediately, to complete a leadership transfer.
     TimeoutNow(TimeoutNow),
-    /// My copy of this block is damaged: have you one?
+    /// Requests a block by hash, to repair a corrupt copy.
     Want(Want),
-    /// Answer to [`Message::Want`].
+    /// The response to [`Message::Want`].
     Found(Found<B>),
 }
 
 impl<B> Message<B> {
-    /// The same message with each block turned into something else: bytes into a decoded block, or back.
+    /// Converts each block in the message with `map`, for example to decode or encode it.
     ///
     /// # Errors
-    /// The first error of `map`.
+    /// Returns the first error from `map`.
     pub fn map_blocks<C, E>(self, mut map: impl FnMut(B) -> Result<C, E>) -> Result<Message<C>, E> {
         Ok(match self {
             Self::Append(append) => Message::Append(Append {
@@ -73,175 +74,178 @@ impl<B> Message<B> {
     }
 }
 
-/// Blocks for a follower. Every field but `blocks` is small and fixed.
+/// Raft's `AppendEntries` request. Without blocks it is a heartbeat. Every field except `blocks` is small and bounded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Append<B> {
     /// The leader's term.
     pub term: Term,
-    /// The block that `blocks` follow on.
+    /// The parent of the first of `blocks`, for the consistency check.
     pub previous: BlockId,
-    /// In order of height, each on the one before.
+    /// Consecutive blocks in height order.
     pub blocks: Vec<B>,
     /// The last block that the leader knows to be committed.
     pub commit: BlockId,
-    /// Number of this message within the leader's session, echoed in the answer: confirms reads and contact.
+    /// The number of the leader's latest heartbeat round in this term. The follower echoes it, which confirms
+    /// linearizable reads.
     pub read_token: u64,
-    /// The block of the leader's term that voters shall sign, by its height; zero for none.
+    /// The height of the block of the leader's term that voters should sign, or zero for none.
     pub sign_at: Height,
 }
 
-/// What a node has executed, opaque to the engine. Travels in every [`Accepted`].
+/// A node's latest execution result, sent in every [`AppendAck`]. The engine does not interpret it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Executed up to here.
+    /// The last executed height.
     pub height: Height,
-    /// Hash of the quadruple at that height.
+    /// The hash of the execution commitment at that height.
     pub digest: Hash,
 }
 
-/// Stored durably: the follower's chain equals the leader's up to `upto`.
+/// A successful response to an [`Append`]: the follower's log is durable and matches the leader's up to `upto`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Accepted {
-    /// The term in which it accepted.
+    /// The follower's term.
     pub term: Term,
-    /// Last block of the *message* that is answered, never more (CCF#6001).
+    /// The last block of the acknowledged *message*, even if the follower's log is longer (CCF#6001).
     pub upto: BlockId,
-    /// What the follower has executed.
+    /// The follower's latest execution result.
     pub executed: Report,
-    /// From [`Append::read_token`].
+    /// The echo of [`Append::read_token`].
     pub read_token: u64,
 }
 
-/// Does not fit, or is of an older term; or fits, but finds no room, or comes to a node that acknowledges nothing.
+/// A negative response to an [`Append`]. The consistency check failed, the leader's term is stale, the follower's disk
+/// is full, or the follower is recovering and may not acknowledge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rejected {
     /// The follower's term.
     pub term: Term,
-    /// The `previous` of the message.
+    /// The height of `previous` in the rejected message.
     pub previous: Height,
-    /// The follower's term at that height, or of its last block where it has none there.
+    /// The term of the follower's block at that height, or of its last block if its log is shorter.
     pub conflict_term: Term,
-    /// First height of that term in the follower's chain.
+    /// The first height of `conflict_term` in the follower's log.
     pub conflict_first: Height,
-    /// The follower's last block; where the message fits, the last one that the leader has as well.
+    /// The follower's last block. If the consistency check passed, the last block that the leader is known to have too.
     pub tip: BlockId,
-    /// From [`Append::read_token`].
+    /// The echo of [`Append::read_token`], or zero if this response must not confirm reads.
     pub read_token: u64,
 }
 
-/// A candidate's question, also of the pre-vote.
+/// A request for a vote or a pre-vote.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteRequest {
-    /// The term that is asked for.
+    /// The term that the candidate wants to lead.
     pub term: Term,
-    /// Number of the candidacy within this start of the candidate; echoed, so that answers to an older one are void.
+    /// The number of this campaign since the candidate started. Voters echo it, so that stale responses can be ignored.
     pub round: u64,
     /// The candidate's last block.
     pub last: BlockId,
-    /// Height of the membership block in force at the candidate.
+    /// The height of the membership block in effect at the candidate.
     pub membership: Height,
-    /// Whether the leader itself asked for this election ([`TimeoutNow`]): followers then do not insist on it.
+    /// Whether the leader requested this election ([`TimeoutNow`]). If so, leader stickiness does not apply.
     pub transfer: bool,
 }
 
-/// Answer to a [`VoteRequest`].
+/// The response to a [`VoteRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteAnswer {
-    /// The voter's term, or for a granted pre-vote the term asked for.
+    /// The voter's term or, for a granted pre-vote, the requested term.
     pub term: Term,
-    /// From the request.
+    /// The echo of [`VoteRequest::round`].
     pub round: u64,
-    /// Whether it is granted.
+    /// Whether the voter grants the vote.
     pub granted: bool,
-    /// The candidate's last block that the vote is for (from the request).
+    /// The candidate's last block, copied from the request.
     pub last: BlockId,
-    /// The voter's signed statement, opaque here: empty when the engine makes it, filled by the host when it leaves,
-    /// verified by the host before the engine sees it.
+    /// The voter's signature, opaque to the engine. The engine leaves it empty, the sending host fills it in, and the
+    /// receiving host verifies it.
     pub signature: VoteSignature,
 }
 
-/// Signature entries of a vote in the host's encoding; at most [`VoteSignature::MAX_BYTES`].
+/// The signatures on a vote, in the host's encoding. At most [`VoteSignature::MAX_BYTES`] long.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoteSignature(pub Vec<u8>);
 
 impl VoteSignature {
-    /// Two entries of a slot, an outgoing flag and an Ed25519 signature fit.
+    /// The maximum encoded size. It fits two entries, each with a slot, an outgoing flag and an Ed25519 signature.
     pub const MAX_BYTES: usize = 256;
 }
 
-/// A node at its start, before it takes part.
+/// The startup handshake request. With `claimed` set, it announces the sender's start number instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// Which data directory.
+    /// The identifier of the sender's data directory.
     pub incarnation: Incarnation,
-    /// Drawn by chance at each start: tells the asking process from every other.
+    /// A random number chosen at startup, which distinguishes this process from others of the same node.
     pub nonce: u64,
-    /// The number of this start: higher than any that the directory has on record.
+    /// The start number, which is higher than any that earlier starts recorded in the data directory.
     pub start: u64,
-    /// Whether that number is on record now, for good: then this is no question, the node takes part.
+    /// Whether the start number is durable and the sender is active. If so, the receiver records it and does not reply.
     pub claimed: bool,
-    /// Its term.
+    /// The sender's term.
     pub term: Term,
-    /// Its last block.
+    /// The sender's last block.
     pub tip: BlockId,
 }
 
-/// Answer to a [`Hello`]: the answering node's own place and what it remembers of the asking one.
+/// The response to a [`Hello`]: the responder's own state, and the promise that it has recorded for the starting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
-    /// From the hello, so that an answer to another process is void.
+    /// The echo of [`Hello::nonce`], so that a response to an earlier process can be ignored.
     pub nonce: u64,
-    /// The answering node's term.
+    /// The responder's term.
     pub term: Term,
-    /// Its last block.
+    /// The responder's last block.
     pub tip: BlockId,
-    /// Whether it takes part itself: its disk, too, may have forgotten what it held.
+    /// Whether the responder is active. If it is still starting or recovering, its own log may be incomplete.
     pub takes_part: bool,
-    /// What it remembers that the asking node promised.
+    /// The promise that the responder has recorded for the starting node.
     pub remembered: Promise,
-    /// The membership in force there, and the height of its block: those whom the asking node knows may be gone.
+    /// The height and configuration of the responder's current membership. The voters that the starting node knows may
+    /// have been removed since.
     pub membership: (Height, Configuration),
 }
 
-/// The highest that one node has seen another promise.
+/// A node's promise: the highest start number, vote and acknowledgement that it is known to have sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promise {
-    /// Number of the last start that it claimed.
+    /// The last start number that the node recorded.
     pub start: u64,
-    /// Term of a vote granted, or asked for by itself.
+    /// The highest term in which the node voted, campaigned or acknowledged a block.
     pub vote: Term,
-    /// Last block acknowledged as durable.
+    /// The last block that the node acknowledged as durable.
     pub accepted: BlockId,
-    /// The latest term in which it acknowledged that block, or a chain with it: a chain with a block of a later one has
-    /// moved on since.
+    /// The latest term in which the node acknowledged that block or a descendant. A log with a block of a later term
+    /// may have truncated it legitimately.
     pub accepted_in: Term,
 }
 
-/// The leader hands over.
+/// The leader's request that a follower campaign immediately, to complete a leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeoutNow {
-    /// The leader's term; of another term it is void.
+    /// The leader's term. A receiver in any other term ignores the message.
     pub term: Term,
-    /// To whom.
+    /// The follower that should campaign.
     pub target: Slot,
 }
 
-/// A block whose copy here is damaged, by its hash.
+/// A request for a block whose local copy is corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Want {
-    /// Where it stands.
+    /// The height of the block.
     pub height: Height,
-    /// Its hash: whoever has a block of this hash has this block.
+    /// The hash of the block, which lets the requester verify a copy from any peer.
     pub hash: Hash,
 }
 
-/// Answer to a [`Want`].
+/// The response to a [`RepairRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found<B> {
-    /// From the question.
+    /// The requested height.
     pub height: Height,
-    /// From the question.
+    /// The requested hash.
     pub hash: Hash,
-    /// The block; `None` where the asked node has it not.
+    /// The block, or `None` if the responder does not have it.
     pub block: Option<B>,
 }

@@ -1,204 +1,206 @@
-//! Keeps what an engine asks its host to do, in the order in which it is to be begun.
+//! The outputs of an engine: actions that the host must start in the given order.
 //!
-//! Invariant: a message with `after: Some(seq)` must not leave before the write `seq` is durable (I20). The ordering
-//! rule is data, so the simulator can check it and permute everything else.
+//! Invariant: a message with `after: Some(seq)` must not be sent before write `seq` is durable (I20). Because this
+//! dependency is explicit, the simulator can check it and reorder everything else.
 
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
 use crate::input::{FetchId, PersistSeq, ReadTicket, SessionId};
 use crate::message::{Message, Promise, VoteSignature};
 
-/// Which stream a message belongs on.
+/// The transport stream on which a message is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
-    /// Small and urgent: votes, answers, contacts.
+    /// Small, urgent messages: votes, responses and heartbeats.
     Control,
     /// New blocks.
     Log,
-    /// Old blocks for one who is behind.
+    /// Old blocks, for a lagging follower or a repair.
     Bulk,
 }
 
-/// Term and vote: one record, always written together (rule P1).
+/// The current term and vote, which are always written together (rule P1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct VoteRecord {
     /// The highest term seen.
     pub term: Term,
-    /// Who got this node's vote in it.
+    /// The candidate that this node voted for in `term`, if any.
     pub voted_for: Option<Slot>,
 }
 
-/// One change of the durable log.
+/// One operation in a write to the log store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogOperation<B> {
     /// Replace the vote record.
     SetVote(VoteRecord),
-    /// Remove this height and everything above it.
+    /// Remove a suffix of the log.
     Truncate {
-        /// The first height that goes.
+        /// The first height to remove.
         from: Height,
     },
-    /// Append, each on the one before.
+    /// Append consecutive blocks.
     Append(Vec<B>),
-    /// Committed at least up to here; a hint for the next start (rule P4).
+    /// Record a lower bound on the commit height, as a hint for the next start (rule P4).
     CommitHint(Height),
-    /// What a peer was seen to promise.
+    /// Record a peer's promise, so that the peer can detect lost writes when it restarts.
     Remember {
-        /// Whose promise.
+        /// The peer that made the promise.
         peer: Slot,
-        /// The highest that was seen.
+        /// The highest start number, vote and acknowledgement received from the peer.
         promise: Promise,
     },
-    /// What the node has promised once this batch is durable: kept beside the log, after the batch, without a sync. At
-    /// the next start it tells whether the log has lost its end (D-4).
+    /// This node's own promise once the batch is durable. The host stores it outside the log, after the batch and
+    /// without an fsync. At the next start it reveals whether the log has lost its tail (D-4).
     Watermark(Promise),
-    /// This start is claimed: the next one has a higher number (D-10).
+    /// Record the start number, so that the next start uses a higher one (D-10).
     Start(u64),
-    /// The node has forgotten what it promised, and takes part again only with this block or what supersedes it; with
-    /// `None`, it has all that it needs (D-10).
+    /// Record that the node has lost writes, and must obtain this block or one that supersedes it before it is active
+    /// again. `None` records that the recovery is complete (D-10).
     Recover(Option<BlockId>),
-    /// The node signs this block in this view, and from now on no other one at its height or below (P8). A block
-    /// without a hash at the last height there is stands for all of that view: see `raft/signing.rs`.
+    /// Record a commit signature. The node will sign no other block at or below this height in this term (P8). A block
+    /// at `Height::MAX` with a zero hash forbids all further signatures in the term.
     Signed {
-        /// The term in which it accepted the block.
+        /// The term in which the node accepted the block.
         view: Term,
-        /// What it signs.
+        /// The signed block.
         block: BlockId,
     },
-    /// Write this block again where it stands in the chain: its stored copy is damaged. Nothing else moves.
+    /// Overwrite a corrupt stored block with this intact copy. The rest of the log is unchanged.
     Restore(B),
 }
 
-/// What to do.
+/// An action for the host to perform.
 #[derive(Clone, Debug)]
 pub enum Output<B> {
     /// Write these operations as one atomic batch; with `sync`, make them durable before reporting `seq` as persisted.
     Persist {
-        /// Its number; the next is one more.
+        /// The sequence number of the write, one higher than that of the previous write.
         seq: PersistSeq,
         /// What to write, in order.
         operations: Vec<LogOperation<B>>,
-        /// Whether a sync must follow; without, the write may be lost until a later one is synced.
+        /// Whether an fsync must follow. Without one, a crash can lose the write until a later write is synced.
         sync: bool,
     },
-    /// Send over that session, once `after` is durable. A session that has ended swallows the message.
+    /// Send a message once `after` is durable. Drop it if the session has ended.
     Send {
-        /// To whom.
+        /// The receiving peer.
         to: Slot,
-        /// Over which connection.
+        /// The session to send on.
         session: SessionId,
-        /// On which stream.
+        /// The stream to send on.
         class: Class,
-        /// What to say.
+        /// The message to send.
         message: Message<B>,
-        /// Not before this write is durable.
+        /// The write that must be durable first, if any.
         after: Option<PersistSeq>,
     },
-    /// Everything up to this block is committed. It may not be durable here yet: the host executes it when it is.
+    /// The commit height has advanced. The blocks may not be locally durable yet, and the host executes them only once
+    /// they are.
     Commit {
         /// The last committed block.
         upto: BlockId,
     },
-    /// Read these blocks from the store, at most about `max_bytes` (one block at least), answer with `Input::Loaded`.
+    /// Load blocks from the store and respond with `Input::Loaded`.
     Fetch {
-        /// Names the question.
+        /// Identifies the request in the response.
         fetch: FetchId,
-        /// The first height wanted.
+        /// The first height to load.
         first: Height,
-        /// The last height wanted.
+        /// The last height to load, inclusive.
         last: Height,
-        /// About how much at most.
+        /// An approximate limit on the total size. At least one block is loaded regardless.
         max_bytes: u64,
     },
-    /// The read of `ticket` may be answered from a state that has executed `height`.
+    /// A linearizable read is confirmed, and may be served once `height` has been executed.
     ReadReady {
-        /// The read.
+        /// The confirmed read.
         ticket: ReadTicket,
-        /// What must have been executed before it is answered.
+        /// The read index: the height to execute before serving the read.
         height: Height,
     },
-    /// The read of `ticket` cannot be confirmed here any more; ask again, elsewhere.
+    /// A read cannot be confirmed because this node is not, or is no longer, the leader. Retry it at the leader.
     ReadLost {
-        /// The read.
+        /// The failed read.
         ticket: ReadTicket,
     },
-    /// Sign that this block is stored, once `after` is durable, and give the signature to the leader of `view`. The
-    /// same statement may come again: the first one seems lost.
+    /// Once `after` is durable, sign a block for a commit certificate and send the signature to the leader of `view`.
+    /// The engine repeats this output if the signature seems to have been lost.
     Sign {
         /// The term in which the block was proposed and accepted.
         view: Term,
-        /// The block.
+        /// The block to sign.
         block: BlockId,
-        /// Height of the membership block in force at the block.
+        /// The height of the membership block in effect at that block.
         membership: Height,
-        /// Not before this write is durable.
+        /// The write that must be durable first, if any.
         after: Option<PersistSeq>,
     },
     /// The role changed.
     Role(RoleChange),
-    /// Blocks from this height on are no longer in the chain.
+    /// A suffix of the log has been removed.
     Truncated {
-        /// The first height that is gone.
+        /// The first removed height.
         from: Height,
     },
-    /// Two blocks of equal height and term and different hash: keep them.
+    /// A peer presented a block that conflicts with a local block of the same height and term. The host should keep
+    /// both.
     Evidence(Evidence),
-    /// An invariant is broken or the disk has failed: nothing follows; stop the process.
+    /// An invariant is violated or a write has failed. No further outputs follow, and the host must stop the process.
     Halt(Halt),
 }
 
-/// What a node is to the others now.
+/// The role that a node has just entered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoleChange {
-    /// Follows `leader`, or nobody yet.
+    /// The node is a follower.
     Follower {
-        /// In which term.
+        /// The current term.
         term: Term,
-        /// Whom.
+        /// The leader, or `None` if it is not known yet.
         leader: Option<Slot>,
     },
-    /// Asks for votes.
+    /// The node has started an election.
     Candidate {
-        /// For which term.
+        /// The term of the election.
         term: Term,
     },
-    /// Won the election. The host must at once propose an opening block that carries these votes (its own, which it
-    /// signs itself, is not among them), where `Engine::proposal` has a place: a leader that its own chain leaves out
-    /// has none (M-7).
+    /// The node has won an election. The host must immediately propose an opening block with these votes and its own,
+    /// which it signs itself. The exception is a leader whose own log removes it from the voters: `Engine::proposal`
+    /// then returns `None` (M-7).
     Leader {
         /// The term that it leads.
         term: Term,
-        /// The signed votes of the others, in order of their slots.
+        /// The other voters' signed votes, in slot order.
         votes: Vec<(Slot, VoteSignature)>,
     },
 }
 
-/// Two blocks where one can be.
+/// Two different blocks with the same height and term, which means that their leader equivocated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Evidence {
-    /// What this node holds.
+    /// The block in this node's log.
     pub held: BlockId,
-    /// What it was shown.
+    /// The conflicting block.
     pub shown: BlockId,
-    /// By whom.
+    /// The peer that presented the conflicting block.
     pub by: Slot,
 }
 
-/// Why an engine stopped for good.
+/// The reason why an engine stopped permanently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Halt {
-    /// A write failed; what is durable is unknown.
-    #[error("a write of the log failed; what is durable is unknown")]
+    /// A log write failed, so the state of the disk is unknown.
+    #[error("a log write failed, so the state of the disk is unknown")]
     WriteFailed,
-    /// A completion came out of order or for nothing.
-    #[error("write {got} was reported, {expected} expected")]
+    /// The host reported a write out of order, or one that was never requested.
+    #[error("completion of write {got} was reported, but write {expected} was expected")]
     UnexpectedCompletion {
-        /// Reported.
+        /// The sequence number that the host reported.
         got: u64,
-        /// Next in order.
+        /// The sequence number of the oldest write not yet reported.
         expected: u64,
     },
-    /// An invariant does not hold.
+    /// An internal invariant or the host's contract was violated. The text states what should have held.
     #[error("invariant broken: {0}")]
     Invariant(&'static str),
 }

@@ -1,8 +1,7 @@
-//! Keeps the arithmetic of majorities. Knows no protocol: sets of slots in, answers out.
+//! Majority and quorum arithmetic, independent of the protocol.
 //!
-//! Invariant: two quorums of one configuration share a voter; while joint, a quorum is one of each majority, so it also
-//! shares a voter with every quorum of the configuration before and of the one after.
-//! Leaves which configuration is in force to `raft::membership`.
+//! Invariant: any two quorums of one configuration share a voter. A joint quorum contains a majority of both voter
+//! sets, so it also intersects every quorum of the previous and of the next configuration.
 
 use std::collections::BTreeSet;
 
@@ -10,22 +9,22 @@ use quipu_crypto::id::{Height, Slot};
 
 use crate::block::Configuration;
 
-/// Whether those of `voters` that `agree` are more than half of them. Nobody is no majority of nobody.
+/// Whether `agree` is true for more than half of `voters`. False if `voters` is empty.
 #[must_use]
 pub fn majority(voters: &BTreeSet<Slot>, agree: impl Fn(Slot) -> bool) -> bool {
     let agreeing = voters.iter().filter(|voter| agree(**voter)).count();
     agreeing > voters.len() / 2
 }
 
-/// Whether those that `agree` are a quorum of `configuration`: counted in each majority by itself, never on the union
-/// (CCF#3837).
+/// Whether the nodes for which `agree` is true form a quorum. A joint configuration needs a majority of each voter set,
+/// not of their union (CCF#3837).
 #[must_use]
 pub fn reached(configuration: &Configuration, agree: impl Fn(Slot) -> bool) -> bool {
     majority(&configuration.voters, &agree)
         && (configuration.outgoing.is_empty() || majority(&configuration.outgoing, &agree))
 }
 
-/// The greatest height that a quorum of `configuration` holds, where each voter holds everything up to `held`.
+/// The greatest height that a quorum has reached, where `held` returns each voter's match index.
 #[must_use]
 pub fn height(configuration: &Configuration, held: impl Fn(Slot) -> Height) -> Height {
     let incoming = height_of_majority(&configuration.voters, &held);
@@ -36,7 +35,7 @@ pub fn height(configuration: &Configuration, held: impl Fn(Slot) -> Height) -> H
     }
 }
 
-/// Sorted downwards, the height in the middle is held by a majority and the next greater one is not.
+/// The greatest height that a majority has reached: the middle element in descending order.
 fn height_of_majority(voters: &BTreeSet<Slot>, held: impl Fn(Slot) -> Height) -> Height {
     let mut heights: Vec<Height> = voters.iter().map(|voter| held(*voter)).collect();
     heights.sort_unstable_by(|left, right| right.cmp(left));

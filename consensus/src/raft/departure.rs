@@ -1,10 +1,13 @@
-//! The end of a membership for those whom it leaves out: they hear of it, and a leader among them goes last.
+//! Removal of nodes from the membership, including the leader.
 //!
-//! Invariants: who left is sent blocks until it knows that it left, or does not answer any more; nobody waits for it.
-//! A leader that has left itself out counts nowhere and proposes nothing. It goes when a quorum of those who stay knows
-//! that the change is committed (M-7, CCF#5919), with an order to the best of them; should that be lost, or the last
-//! word about the commit, they hold all that it takes to elect one (M-8).
-//! Leaves to tell clients and to stop the process to the host.
+//! The leader keeps replicating to a removed node until that node knows that its removal is committed, or stops
+//! responding. Commits never wait for it.
+//!
+//! A leader that has removed itself proposes nothing and does not count towards a quorum. Once a quorum of the
+//! remaining voters knows that the change is committed (M-7, CCF#5919), it sends `TimeoutNow` to an up-to-date voter
+//! and steps down. If its last messages are lost, the remaining voters can still elect a leader (M-8).
+//!
+//! The host is responsible for notifying clients and stopping the process.
 
 use std::collections::BTreeSet;
 
@@ -16,26 +19,27 @@ use crate::block::Block;
 use crate::message::{Accepted, Message, TimeoutNow, VoteRequest};
 use crate::output::Class;
 
-/// What a leader keeps of a change that has left somebody out.
+/// The leader's state for a membership change that removes nodes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Departure {
-    /// Those who are no members any more and may not know it.
+    /// Removed nodes that may not know of their removal yet.
     leaving: BTreeSet<Slot>,
-    /// The first contact that told of the commit: who answers it, or one after it, with the block, knows.
+    /// The token of the first heartbeat that announced the commit. A peer knows of the commit once it echoes this or a
+    /// later token while acknowledging the membership block.
     told_from: Option<u64>,
-    /// Who knows.
+    /// The peers that know that the change is committed.
     informed: BTreeSet<Slot>,
 }
 
 impl Departure {
-    /// Who still gets blocks, though no member.
+    /// Removed nodes to which the leader still replicates.
     pub(super) fn leaving(&self) -> impl Iterator<Item = Slot> {
         self.leaving.iter().copied()
     }
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// The leader has appended a membership block.
+    /// Updates the replication targets after the leader has appended a membership block.
     pub(super) fn change_peers(&mut self) {
         let members = self.membership.peers(self.slot);
         let Stage::Leader(lead) = &mut self.stage else { return };
@@ -47,7 +51,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.refresh_peers();
     }
 
-    /// Somebody asks for votes who does not know that it is no member any more: so it hears of it.
+    /// If a vote request comes from a node that is unaware of its removal, replicates to it so that it finds out.
     pub(super) fn see_off(&mut self, from: Slot, request: &VoteRequest) {
         let gone = request.membership <= self.membership.height() && !self.membership.configuration().names(from);
         let Stage::Leader(lead) = &mut self.stage else { return };
@@ -58,7 +62,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// The commit of the membership in force is news for those who leave: from now on every contact tells it.
+    /// Starts a heartbeat round that announces the commit, once a change that removes a node is committed.
     pub(super) fn tell_who_leaves(&mut self) {
         let settled = self.membership.is_settled();
         let leaves = !self.membership.votes(self.slot);
@@ -71,7 +75,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// An acknowledgement: does its sender know that the membership is committed? Then nothing keeps it here.
+    /// Records whether an acknowledgement shows that its sender knows of the committed change. If so, and the sender
+    /// was removed, stops replicating to it.
     pub(super) fn knows_who_leaves(&mut self, from: Slot, accepted: &Accepted) {
         let block = self.membership.height();
         let Stage::Leader(lead) = &mut self.stage else { return };
@@ -85,7 +90,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Whoever leaves and does not answer is not waited for.
+    /// Stops replicating to removed nodes that have not responded within the stall timeout.
     pub(super) fn forget_the_silent(&mut self) {
         let (now, patience) = (self.now, self.settings.stall_ms);
         let Stage::Leader(lead) = &mut self.stage else { return };
@@ -99,7 +104,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         });
     }
 
-    /// A leader that counts nowhere any more goes, once that does no harm.
+    /// Transfers leadership and steps down if this leader is no longer a voter and can leave safely.
     pub(super) fn try_leave(&mut self) {
         let (tip, term) = (self.log.tip(), self.vote.term);
         let Stage::Leader(lead) = &self.stage else { return };
@@ -109,7 +114,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let informed = &lead.departure.informed;
         let members = self.membership.configuration();
         let known = self.rules.quorum(members, &|slot| informed.contains(&slot));
-        // Elected for the chain that only it held, it commits nothing of an earlier term: whoever has it all may.
+        // A removed node can be elected because only it had the whole log. It cannot commit blocks of earlier terms, so
+        // it hands over as soon as a voter has them all.
         let inherited = tip.term < term;
         let holds_all = lead.progress.iter().filter(|(_, peer)| peer.matched == Some(tip));
         let best = holds_all

@@ -1,8 +1,10 @@
-//! The candidate's side of an election: the question about one (pre-vote), the candidacy, the count, the win.
+//! The candidate's side of an election: pre-vote, campaign and vote counting.
 //!
-//! Invariants: a question changes no term anywhere; a candidacy counts each voter once, its own vote only when durable
-//! (P1, V-4), and only answers to itself (V-5); the deadline is drawn anew for every round (V-11).
-//! Leaves the voter's side to `vote`, what a leader does to `replication`.
+//! Invariants:
+//! - A pre-vote does not advance any term beyond one that a node already has.
+//! - A candidate counts each voter once, and only responses to its current campaign (V-5).
+//! - A candidate counts its own vote only once it is durable (P1, V-4).
+//! - Every round uses a new random timeout (V-11).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +19,7 @@ use crate::message::{Message, VoteAnswer, VoteRequest};
 use crate::output::{Class, Output, RoleChange};
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// Draws when to campaign.
+    /// Sets a new random election deadline, unless `redraw` asks for no reset.
     pub(super) fn draw_deadline(&mut self, redraw: Redraw, entropy: &mut dyn Entropy) {
         let Settings {
             election_min_ms,
@@ -35,7 +37,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.deadline = self.now.plus(self.rules.election_wait(least, drawn));
     }
 
-    /// Whether this node may stand for election at all. The last term has no successor.
+    /// Whether this node may campaign. It cannot in `Term::MAX`, which has no successor.
     pub(super) fn is_electable(&self) -> bool {
         let (members, own) = (&self.membership, self.slot);
         self.may_campaign
@@ -45,8 +47,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
             && self.vote.term < Term::MAX
     }
 
-    /// Whoever may stand no longer, for its disk is full or its host forbids it, does not go on with what it began: it
-    /// could win, and not even open its term.
+    /// Abandons a running campaign if the disk is full or the host forbids campaigning. Otherwise the node could win
+    /// and then be unable to propose its opening block.
     pub(super) fn keep_standing(&mut self) {
         let stands = matches!(self.stage, Stage::PreCandidate(_) | Stage::Candidate(_));
         if stands && !self.is_electable() {
@@ -54,7 +56,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// The leader was silent for too long: would the others vote for this node? (thesis 9.6)
+    /// Starts a pre-vote after the election timeout has expired (Raft thesis, section 9.6).
     pub(super) fn ask_for_pre_votes(&mut self) {
         self.redraw = Redraw::Fully;
         if !self.is_electable() {
@@ -87,7 +89,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Stands for election in the next term, with or without having asked.
+    /// Starts an election for the next term. `transfer` is true if the leader requested it.
     pub(super) fn campaign(&mut self, transfer: bool) {
         if !self.is_electable() {
             return;
@@ -107,7 +109,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.own_vote_is_durable();
     }
 
-    /// A pre-vote was answered. What arrives after the term or the round has moved on is void (V-9).
+    /// Handles a pre-vote response. A grant for an earlier term or round is ignored (V-9).
     pub(super) fn pre_vote_answer(&mut self, from: Slot, answer: &VoteAnswer) {
         if !answer.granted {
             return self.refused(answer);
@@ -135,7 +137,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// A vote was answered.
+    /// Handles a response to this node's vote request.
     pub(super) fn vote_answer(&mut self, from: Slot, answer: VoteAnswer) {
         if !answer.granted {
             return self.refused(&answer);
@@ -154,14 +156,15 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.count_votes();
     }
 
-    /// A refusal out of a later term ends this one, also of a pre-vote: else an old node never learns it (V-7).
+    /// Adopts a higher term from a rejected vote or pre-vote. Otherwise a node with a stale term might never learn the
+    /// current one (V-7).
     fn refused(&mut self, answer: &VoteAnswer) {
         if self.rules.heeds_later_term(answer.term, self.vote.term) {
             self.follow(answer.term, None);
         }
     }
 
-    /// The candidate's own vote counts from the moment that it is durable (P1).
+    /// Counts the candidate's own vote if it is durable (P1).
     pub(super) fn own_vote_is_durable(&mut self) {
         if !self.rules.own_vote_counts(self.writes.vote_is_durable()) {
             return;
@@ -205,12 +208,12 @@ fn request(tally: &Tally, membership: Height, transfer: bool) -> VoteRequest {
     }
 }
 
-/// What an answer is about: term, round and the candidate's last block.
+/// The campaign that a response refers to: its term, its round and the candidate's last block.
 fn answered(answer: &VoteAnswer) -> (Term, u64, BlockId) {
     (answer.term, answer.round, answer.last)
 }
 
-/// What was asked.
+/// The term, round and last block that identify the current campaign.
 fn asked(tally: &Tally) -> (Term, u64, BlockId) {
     (tally.term, tally.round, tally.last)
 }

@@ -1,8 +1,8 @@
-//! Keeps which peers showed a contradiction: two blocks of equal height and term with different hashes (H-1).
+//! Penalties for peers that presented a block conflicting with a local block of the same height and term (H-1).
 //!
-//! Invariant: one record a peer, and one piece of evidence for each time without a vote, so neither memory nor what the
-//! host keeps grows with what is shown; the same pair again is nothing new.
-//! Leaves the keeping of the blocks themselves to the host (`Output::Evidence`).
+//! There is one record per peer and at most one report per penalty period, so a peer cannot make the engine's memory or
+//! the host's stored evidence grow with every message. Repeating the same pair of blocks is not a new offence. The host
+//! stores the blocks themselves (`Output::Evidence`).
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::rules::Rules;
 use crate::input::Tick;
 use crate::output::Evidence;
 
-/// The peers that get no vote for a time.
+/// The peers that are temporarily denied votes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Suspects(BTreeMap<Slot, Suspect>);
 
@@ -24,7 +24,8 @@ struct Suspect {
 }
 
 impl Suspects {
-    /// Notes evidence; whether it is new. Each new one doubles the time without a vote, from `first_ms` on.
+    /// Records an offence and returns whether it is new. The first penalty lasts `first_ms`, and each new offence
+    /// doubles it.
     pub(crate) fn note(&mut self, rules: &impl Rules, evidence: &Evidence, now: Tick, first_ms: u64) -> bool {
         let penalty_ms = match self.0.get(&evidence.by) {
             Some(suspect) if !rules.keeps_evidence(suspect.latest == *evidence, now < suspect.until) => return false,
@@ -40,7 +41,7 @@ impl Suspects {
         true
     }
 
-    /// Whether `slot` gets neither vote nor pre-vote now.
+    /// Whether `slot` is currently denied votes and pre-votes.
     pub(crate) fn is_suspect(&self, slot: Slot, now: Tick) -> bool {
         self.0.get(&slot).is_some_and(|suspect| now < suspect.until)
     }

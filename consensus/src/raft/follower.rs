@@ -1,8 +1,10 @@
-//! The follower's side of replication: blocks in, one write, one answer.
+//! The follower's side of replication. An `Append` results in at most one write and one response.
 //!
-//! Invariants: the chain is cut only where a block really differs (CCF#5927), never at or below the commit height
-//! (CCF#5674); an answer covers the message and no more (CCF#6001) and leaves only when the blocks are durable (P2).
-//! Every field of a message is taken for arbitrary until it is checked here.
+//! Invariants:
+//! - The log is truncated only at a block that actually conflicts (CCF#5927), and never at or below the commit height
+//!   (CCF#5674).
+//! - An acknowledgement covers only the blocks of its message (CCF#6001), and is sent only once they are durable (P2).
+//! - No field of a message is trusted before it is checked here.
 
 use quipu_crypto::id::{BlockId, Height, Slot};
 
@@ -13,18 +15,20 @@ use crate::block::Block;
 use crate::message::{Accepted, Append, Message, Rejected};
 use crate::output::Class;
 
-/// How a message's blocks stand to the own chain.
+/// The result of comparing an `Append` with the local log.
 enum Fit {
-    /// They follow, or are there already; `from` is the first that differs or is missing.
+    /// The consistency check passed. `first_difference` is the first height at which the local block differs or is
+    /// missing.
     Joins { first_difference: Option<Height> },
-    /// The own chain has no such `previous`.
+    /// The local log does not contain the message's `previous` block.
     Parted,
-    /// They contradict what is committed, or show two blocks where one can be. By a sound leader impossible.
+    /// This block conflicts with a committed block, or with a block of the same height and term. A correct leader never
+    /// sends one.
     Contradicts(BlockId),
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// A leader's blocks, or its contact.
+    /// Handles an `Append`, which may be a heartbeat.
     pub(super) fn receive_append(&mut self, from: Slot, append: &Append<B>) {
         if !self.rules.is_current(append.term, self.vote.term) {
             return self.reject(from, append, self.log.tip());
@@ -45,7 +49,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
                     Some(first) if !self.rules.takes_blocks(self.may_append) => {
                         let last = self.before(first, append);
                         if last == append.previous {
-                            // Taken for a success, that would be answered with more blocks.
+                            // No block of the message is stored. Reject it, because an acknowledgement would make the
+                            // leader send more blocks.
                             self.take_commit(append, last);
                             return self.refuse_what_fits(from, append, last);
                         }
@@ -56,7 +61,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
                         last
                     }
                 };
-                // Before the commit, which may forget what was in force there.
+                // Sign first: advancing the commit height may discard the configuration in effect at that block.
                 self.sign(append.sign_at);
                 self.take_commit(append, last);
                 self.accept(from, append, last);
@@ -64,7 +69,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Follows the sender where its term says so. One leader a term: a second one is not believed.
+    /// Follows the sender if its term allows it, and returns whether it did. A second leader in one term is ignored.
     fn accepts_leader(&mut self, from: Slot, append: &Append<B>) -> bool {
         let newer = append.term > self.vote.term;
         let other_leader = self.leader.is_some_and(|leader| leader != from);
@@ -92,7 +97,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
                 _ => return Fit::Parted,
             }
         }
-        // Below the base everything is committed: the chains can only be equal there, up to and at the base.
+        // Blocks below the base are committed, so they are not compared. A matching base implies that they match.
         for id in append
             .blocks
             .iter()
@@ -132,13 +137,15 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Of a message whose blocks from `from` on find no room (D-8), the last that is held: it is a contact there.
+    /// The last block of the message that is already in the log, if a full disk prevents storing those from `from` on
+    /// (D-8).
     fn before(&self, from: Height, append: &Append<B>) -> BlockId {
         let below = from.previous().filter(|below| *below > append.previous.height);
         below.and_then(|height| self.log.id(height)).unwrap_or(append.previous)
     }
 
-    /// The hash says whether the leader's committed block is in this chain; where it is not, the message's end counts.
+    /// Advances the commit height. If the log contains the leader's committed block, by hash, commits up to it.
+    /// Otherwise commits no further than `last`, the end of the message.
     fn take_commit(&mut self, append: &Append<B>, last: BlockId) {
         if append.commit.height > self.commit.height && self.log.id(append.commit.height) == Some(append.commit) {
             return self.commit_to(append.commit);
@@ -156,7 +163,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             // D-10: a recovering node acknowledges nothing.
             return self.refuse_what_fits(to, append, last);
         }
-        // Below the base the hash is not at hand, but the term is: what differs there is not acknowledged.
+        // Below the base only terms are in memory, not hashes. Do not acknowledge a block whose term differs.
         if last.height < self.log.base().height && self.log.term(last.height) != Some(last.term) {
             return;
         }
@@ -170,8 +177,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.send_after(to, Class::Control, Message::Accepted(accepted), Some(upto.height));
     }
 
-    /// Shows what to send next, though `last`, of the message, is here: what follows it, or what is committed here,
-    /// which every leader has.
+    /// Rejects a message that passed the consistency check, and tells the leader where to continue: after `last` or
+    /// after the local commit height, whichever is higher. Every leader has the committed blocks.
     fn refuse_what_fits(&mut self, to: Slot, append: &Append<B>, last: BlockId) {
         let fits = std::cmp::max_by_key(last, self.commit, |id| id.height);
         let shown = self.rules.shows(fits, self.log.tip());

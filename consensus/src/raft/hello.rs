@@ -1,8 +1,8 @@
-//! The exchange at a start: what do you remember of me? (D-10; `Promise`, `Hello`, `Welcome`)
+//! The startup handshake, in which a node asks its peers which promises they have recorded for it (D-10).
 //!
-//! Invariants: a hello is answered in every state, with what was remembered before it; an answer counts for the process
-//! that asked and for no other (its nonce says which). Once a start is claimed, everybody is told.
-//! Leaves what follows from the answers to `participation` and `recovery`.
+//! A node responds to a `Hello` in every role, with the promise that it recorded before that `Hello`. A `Welcome`
+//! counts only for the process whose nonce it echoes. Once a node's start number is durable, it announces the number to
+//! all peers.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,8 @@ use crate::message::{Hello, Message, Promise, Welcome};
 use crate::output::Class;
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// Says hello to a peer: asks, or tells it the start that this node has claimed.
+    /// Sends a `Hello`: a handshake request while this node waits or recovers, or an announcement of its start number
+    /// once it is active.
     pub(super) fn greet(&mut self, peer: Slot) {
         if matches!(self.participation, Participation::Claiming { .. }) {
             return;
@@ -32,7 +33,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.send(peer, Class::Control, Message::Hello(hello));
     }
 
-    /// A peer starts, or has claimed its start.
+    /// Handles a peer's handshake request, or the announcement of its start number.
     pub(super) fn hello(&mut self, from: Slot, hello: &Hello) {
         if self.memory.is_new(from, hello.nonce) {
             self.forget_progress(from);
@@ -51,9 +52,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.send(from, Class::Control, Message::Welcome(welcome));
     }
 
-    /// What a peer remembers of this node.
+    /// Handles a peer's report of the promise that it has recorded for this node.
     pub(super) fn welcome(&mut self, from: Slot, welcome: &Welcome) {
-        // A block is held and acknowledged in its own term or a later one: an answer that says otherwise is none.
+        // Ignore stale and impossible reports. A block cannot be stored or acknowledged in a term before its own.
         if !self.rules.answers_start(welcome.nonce, self.nonce)
             || welcome.remembered.accepted.term > welcome.remembered.accepted_in
             || welcome.remembered.accepted_in > welcome.remembered.vote
@@ -88,14 +89,14 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Whether the own disk is older than what that peer has seen.
+    /// Whether `remembered` shows that this node's disk has lost writes.
     fn has_forgotten(&self, remembered: &Promise) -> bool {
         let started = self.rules.is_old_start(self.start, remembered.start);
         let (voted, accepted) = self.misses(remembered);
         self.rules.has_forgotten(started, voted, accepted)
     }
 
-    /// Asks again, and looks whether the wait is over.
+    /// Resends `Hello` to peers that have not responded, and checks whether the handshake is complete.
     pub(super) fn hello_tick(&mut self) {
         let (now, settings) = (self.now, self.settings);
         let answered: BTreeSet<Slot> = match &mut self.participation {

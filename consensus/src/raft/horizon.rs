@@ -1,10 +1,9 @@
-//! Keeps which terms and which numbers of starts are heard at all: they end, and no single peer may take a node there.
+//! Limits on how far one peer can advance this node's term or start number, so that it cannot exhaust them.
 //!
-//! Invariants: a term at most [`LEAP`] ahead of the own one is heard; one further ahead only where more than half of
-//! the other voters have named one as high. So what one peer says moves a term by a leap at most, each at the price of
-//! a synced write here: the end is some 2^32 such writes away. And whoever was away while the others moved far still
-//! hears them, as soon as enough of them answer: a bound at a fixed number would stop elections once it was reached.
-//! Leaves what a term does once it is heard to the handlers of the messages.
+//! A term at most [`MAX_JUMP`] ahead of the local term is accepted. A higher term is accepted only if a majority of the
+//! other voters have reported one as high. Each jump costs an fsync, so a single peer would need about 2^32 of them to
+//! reach the last term. A node that was away while the term advanced further still catches up once enough voters
+//! respond. A fixed upper bound would instead stop all elections once it was reached.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +15,10 @@ use crate::block::Block;
 use crate::message::Message;
 use crate::quorum;
 
-/// More elections, and more starts, than there will ever be: a hundred a second for a year and more.
+/// The largest increase that one peer can cause. It exceeds a year of 100 elections or restarts per second.
 const LEAP: u64 = 1 << 32;
 
-/// What each peer has named: the highest far term, and the highest far start of this node.
+/// The highest values beyond the jump limit that each peer has reported: its own term, and this node's start number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Horizon {
     terms: BTreeMap<Slot, Term>,
@@ -27,7 +26,7 @@ pub(crate) struct Horizon {
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// Whether `message` speaks of a term that this node may come to.
+    /// Whether the terms in `message` are plausible. The caller drops the message otherwise.
     pub(super) fn hears(&mut self, from: Slot, message: &Message<B>) -> bool {
         let (own, asked) = terms(message);
         let near = self.vote.term.plus(LEAP);
@@ -40,8 +39,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.rules.hears_term(asked, near, quorum::majority(&others, far))
     }
 
-    /// Whether this node may have claimed start `remembered`, as `from` says. It goes on above the number that it
-    /// believes: after the last one it could not tell itself from an old copy of its disk any more (D-10).
+    /// Whether it is plausible that this node once had the start number `remembered`, as `from` reports. The node
+    /// continues above any number that it accepts, and once the numbers are exhausted it can no longer detect an old
+    /// copy of its disk (D-10).
     pub(super) fn hears_start(&mut self, from: Slot, remembered: u64) -> bool {
         let near = self.start.saturating_add(LEAP);
         if remembered > near {
@@ -55,7 +55,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 }
 
-/// The term that a message says its sender is in, or would be in, and the one that it can bring its receiver to.
+/// Returns the term that the sender is in or campaigns for, and the highest term to which the message can move the
+/// receiver.
 fn terms<B: Block>(message: &Message<B>) -> (Term, Term) {
     let term = match message {
         Message::Append(append) => append.term,

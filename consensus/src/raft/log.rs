@@ -1,8 +1,9 @@
-//! Keeps the end of the chain in memory, and of the whole chain where each term begins.
+//! The in-memory suffix of the log, and the first height of every term in the whole chain.
 //!
-//! Invariants: `base < heights of entries <= tip`, without a gap; every entry names the one before by hash; `terms`
-//! ascends in both numbers. The base never lies above what is committed and durable.
-//! Leaves what may be appended or cut to `follower` and `replication`, and older blocks to the host's store.
+//! Invariants:
+//! - The entries cover every height in `base + 1..=tip`, and each contains its parent's hash.
+//! - `terms` ascends in both term and height.
+//! - The base is committed and durable. Blocks at or below it are only in the host's store.
 
 use std::collections::VecDeque;
 
@@ -10,7 +11,7 @@ use quipu_crypto::id::{BlockId, Height, Term};
 
 use crate::block::Block;
 
-/// The chain as far as it is in memory.
+/// The part of the log that is in memory.
 #[derive(Clone, Debug)]
 pub(crate) struct Log<B> {
     base: BlockId,
@@ -18,7 +19,7 @@ pub(crate) struct Log<B> {
     terms: Vec<(Term, Height)>,
 }
 
-/// A block and how many bytes stand from the first entry ever to its own end.
+/// A block, with a running total of block sizes up to and including it.
 #[derive(Clone, Debug)]
 struct Entry<B> {
     block: B,
@@ -27,7 +28,8 @@ struct Entry<B> {
 }
 
 impl<B: Block> Log<B> {
-    /// A log that begins after `base`. `terms` may be empty or end anywhere: what is missing is learned from blocks.
+    /// An empty log whose first block will follow `base`. `terms` may be incomplete, and is extended as blocks are
+    /// appended.
     pub(crate) fn new(base: BlockId, terms: &[(Term, Height)]) -> Self {
         let mut log = Self {
             base,
@@ -62,12 +64,12 @@ impl<B: Block> Log<B> {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// The block at `height`, where it is in memory.
+    /// The block at `height`, if it is in memory.
     pub(crate) fn block(&self, height: Height) -> Option<&B> {
         self.entry(height).map(|entry| &entry.block)
     }
 
-    /// The id at `height`: of the base, or of a block in memory.
+    /// The id at `height`, if that is the base or a block in memory.
     pub(crate) fn id(&self, height: Height) -> Option<BlockId> {
         if height == self.base.height {
             Some(self.base)
@@ -81,7 +83,7 @@ impl<B: Block> Log<B> {
         self.run(height).map(|(term, _)| term)
     }
 
-    /// The term at `height` and the first height of it.
+    /// The term at `height`, and the first height of that term.
     pub(crate) fn run(&self, height: Height) -> Option<(Term, Height)> {
         if height > self.tip().height {
             return None;
@@ -100,7 +102,7 @@ impl<B: Block> Log<B> {
         }
     }
 
-    /// Whether this chain holds that block. Below memory, height and term decide (log matching).
+    /// Whether the log contains block `id`. Below the base, only height and term are compared (log matching).
     pub(crate) fn contains(&self, id: BlockId) -> bool {
         match self.id(id.height) {
             Some(held) => held == id,
@@ -108,12 +110,12 @@ impl<B: Block> Log<B> {
         }
     }
 
-    /// Whether `block` can follow on the tip.
+    /// Whether `block` is a valid child of the tip.
     pub(crate) fn fits(&self, block: &B) -> bool {
         follows(self.tip(), block)
     }
 
-    /// Appends `block`, which fits.
+    /// Appends `block`, which must be a child of the tip.
     pub(crate) fn append(&mut self, block: B) {
         let id = block.id();
         let before = self.entries.back().map_or(0, |entry| entry.bytes_to_here);
@@ -126,7 +128,7 @@ impl<B: Block> Log<B> {
         });
     }
 
-    /// Removes `from` and everything above; never the base.
+    /// Removes the blocks at `from` and above. Never removes the base.
     pub(crate) fn truncate(&mut self, from: Height) {
         let keep = from.since(self.base.height.next());
         self.entries.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
@@ -134,7 +136,7 @@ impl<B: Block> Log<B> {
         self.terms.retain(|(_, first)| *first <= tip);
     }
 
-    /// Bytes of the blocks above `height`.
+    /// The total size of the in-memory blocks above `height`.
     pub(crate) fn bytes_above(&self, height: Height) -> u64 {
         let all = self.entries.back().map_or(0, |entry| entry.bytes_to_here);
         let first = self
@@ -145,7 +147,8 @@ impl<B: Block> Log<B> {
         all.saturating_sub(upto)
     }
 
-    /// Blocks from `first` on, at most `max_bytes` of them, but one at least; and their size.
+    /// Returns consecutive blocks from `first` on and their total size, which is at most `max_bytes` unless the first
+    /// block alone is larger.
     pub(crate) fn batch(&self, first: Height, max_bytes: u64) -> (Vec<B>, u64) {
         let mut blocks = Vec::new();
         let mut bytes = 0_u64;
@@ -162,7 +165,7 @@ impl<B: Block> Log<B> {
         (blocks, bytes)
     }
 
-    /// Forgets blocks at or below `settled` while those kept of them weigh more than `cache_bytes`.
+    /// Evicts the oldest blocks until those at or below `settled` take up at most `cache_bytes`.
     pub(crate) fn trim(&mut self, settled: Height, cache_bytes: u64) {
         let unsettled = self.bytes_above(settled);
         while self.bytes_above(self.base.height).saturating_sub(unsettled) > cache_bytes {
@@ -175,7 +178,7 @@ impl<B: Block> Log<B> {
     }
 }
 
-/// Whether `block` can stand on `parent`: next height, parent's hash, a term that does not fall.
+/// Whether `block` is a valid child of `parent`: it has the next height, the parent's hash and no lower term.
 pub(crate) fn follows<B: Block>(parent: BlockId, block: &B) -> bool {
     let id = block.id();
     parent.height < id.height
@@ -184,7 +187,7 @@ pub(crate) fn follows<B: Block>(parent: BlockId, block: &B) -> bool {
         && parent.term <= id.term
 }
 
-/// Whether `blocks` are a chain on `parent`.
+/// Whether `blocks` form a chain that starts with a child of `parent`.
 pub(crate) fn chained<B: Block>(parent: BlockId, blocks: &[B]) -> bool {
     let mut last = parent;
     blocks.iter().all(|block| {

@@ -1,10 +1,14 @@
-//! Keeps which configuration is in force: a function of the chain, from the append of a membership block on, rolled
-//! back when that block is cut (thesis 4.1, CCF; M-5, M-9). And says which membership block may follow.
+//! Tracking of the configuration in effect, and of which membership block may come next.
 //!
-//! Invariants: never empty; heights ascend; the last one is in force; at most one is not committed (I11). A change goes
-//! from one set of voters over both to the other, so quorums of neighbours always share a voter (I12). Only where the
-//! host's chain goes on without its quorum, by the word of those who own the network, does one set follow the other.
-//! Leaves who may be in it, and what a joint one must be certified by, to the host.
+//! A configuration takes effect when its block is appended, and reverts if that block is truncated (Raft thesis,
+//! section 4.1; M-5, M-9).
+//!
+//! Invariants:
+//! - The configurations ascend in height, and the last is in effect. At most one is uncommitted (I11).
+//! - Every change passes through a joint configuration, so quorums of consecutive configurations intersect (I12). The
+//!   only exception is a forced recovery, which the host performs offline.
+//!
+//! The host decides who may be a member, and checks that a joint block is certified.
 
 use quipu_crypto::id::{Height, Slot};
 
@@ -13,12 +17,12 @@ use super::state::Raft;
 use crate::block::{Block, Configuration};
 use crate::engine::Change;
 
-/// The configurations of the chain, from the one in force at what is committed.
+/// The last committed configuration and the uncommitted ones after it.
 #[derive(Clone, Debug)]
 pub(crate) struct Membership {
     first: (Height, Configuration),
     later: Vec<(Height, Configuration)>,
-    /// The committed block that removed this node.
+    /// The height of the committed block that removed this node.
     retired: Option<Height>,
 }
 
@@ -31,19 +35,19 @@ impl Membership {
         }
     }
 
-    /// A block was appended.
+    /// Applies the configuration in a newly appended block, if it has one.
     pub(crate) fn appended<B: Block>(&mut self, block: &B) {
         if let Some(configuration) = block.configuration() {
             self.later.push((block.id().height, configuration));
         }
     }
 
-    /// Blocks from `from` on were cut.
+    /// Reverts the configurations of the truncated blocks, at `from` and above.
     pub(crate) fn truncated(&mut self, from: Height) {
         self.later.retain(|(height, _)| *height < from);
     }
 
-    /// What lies at or below `height` cannot be rolled back any more; `own` is this node.
+    /// Marks the configurations at or below `height` as committed. `own` is this node's slot.
     pub(crate) fn settled(&mut self, height: Height, own: Slot) {
         while self.later.first().is_some_and(|(first, _)| *first <= height) {
             let next = self.later.remove(0);
@@ -56,12 +60,12 @@ impl Membership {
         }
     }
 
-    /// The committed membership block that removed this node.
+    /// The height of the committed membership block that removed this node.
     pub(crate) fn retired(&self) -> Option<Height> {
         self.retired
     }
 
-    /// Whether the configuration in force is committed.
+    /// Whether the configuration in effect is committed.
     pub(crate) fn is_settled(&self) -> bool {
         self.later.is_empty()
     }
@@ -70,40 +74,41 @@ impl Membership {
         self.later.last().unwrap_or(&self.first)
     }
 
-    /// The configuration in force at `height`, and the height of its block; `None` where that is forgotten.
+    /// The configuration in effect at `height` with the height of its block, or `None` if it precedes the last
+    /// committed one.
     pub(crate) fn at(&self, height: Height) -> Option<&(Height, Configuration)> {
         let all = self.later.iter().rev().chain([&self.first]);
         all.into_iter().find(|(from, _)| *from <= height)
     }
 
-    /// Height of the membership block in force.
+    /// The height of the membership block in effect.
     pub(crate) fn height(&self) -> Height {
         self.last().0
     }
 
-    /// The configuration in force.
+    /// The configuration in effect.
     pub(crate) fn configuration(&self) -> &Configuration {
         &self.last().1
     }
 
-    /// Whether `slot` votes.
+    /// Whether `slot` is a voter in the configuration in effect.
     pub(crate) fn votes(&self, slot: Slot) -> bool {
         self.configuration().votes(slot)
     }
 
-    /// Whether `slot` votes in the last committed configuration or in one after it.
+    /// Whether `slot` is a voter in the last committed configuration or in a later one.
     pub(crate) fn may_still_vote(&self, slot: Slot) -> bool {
         let mut all = self.later.iter().chain([&self.first]);
         all.any(|(_, configuration)| configuration.votes(slot))
     }
 
-    /// Everybody else who votes.
+    /// All incoming and outgoing voters except `own`.
     pub(crate) fn other_voters(&self, own: Slot) -> Vec<Slot> {
         let Configuration { voters, outgoing, .. } = self.configuration();
         voters.union(outgoing).copied().filter(|slot| *slot != own).collect()
     }
 
-    /// Everybody else who receives blocks.
+    /// All voters and learners except `own`.
     pub(crate) fn peers(&self, own: Slot) -> Vec<Slot> {
         let mut peers = self.other_voters(own);
         peers.extend(
@@ -120,7 +125,7 @@ impl Membership {
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// Which membership block this leader may propose.
+    /// The kind of membership block that this leader may propose now.
     pub(super) fn change(&self) -> Change {
         let joint = self.membership.configuration().is_joint();
         let settled = self.membership.is_settled();
@@ -134,7 +139,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Whether a membership block that makes `next` may stand where `change` may.
+    /// Whether `next` is a valid next configuration for the given kind of change.
     pub(super) fn admits(&self, change: Change, next: &Configuration) -> bool {
         let now = self.membership.configuration();
         match change {

@@ -1,8 +1,8 @@
-//! Keeps what the peers were seen to promise: for one of them whose disk forgets (D-10).
+//! The promises that this node records for its peers, so that a peer can detect its own lost writes (D-10).
 //!
-//! Invariant: of each peer the highest start that it claimed, the highest term that it voted or stood in, and the last
-//! block that it acknowledged, in the order of the leader's own chain. What is new rides with the next write, or is
-//! synced by itself where none comes.
+//! A peer's promise has its highest start number, the highest term in which it voted or campaigned, and the last block
+//! that it acknowledged, ordered by the leader's own log. Updates are added to the next log write, or synced separately
+//! if no write follows soon.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use super::state::{Raft, Stage};
 use crate::block::Block;
 use crate::message::{Accepted, Hello, Promise};
 
-/// What is remembered of the peers.
+/// The promise recorded for each peer.
 #[derive(Clone, Debug)]
 pub(super) struct Memory {
     promises: BTreeMap<Slot, Promise>,
-    /// The process that last said hello, of each peer.
+    /// The nonce in each peer's latest `Hello`, which identifies its process.
     processes: BTreeMap<Slot, u64>,
 }
 
@@ -33,7 +33,7 @@ impl Memory {
         self.promises.get(&peer).copied().unwrap_or_default()
     }
 
-    /// Whether this is another process than the one that was last heard of that peer.
+    /// Records the peer's nonce, and returns whether it differs from the previous one, as it does after a restart.
     pub(super) fn is_new(&mut self, peer: Slot, nonce: u64) -> bool {
         self.processes.insert(peer, nonce) != Some(nonce)
     }
@@ -45,7 +45,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.writes.ride_promise(peer, promise, self.now);
     }
 
-    /// A peer has claimed a start.
+    /// Records the start number that a peer has announced.
     pub(super) fn remember_start(&mut self, peer: Slot, hello: &Hello) {
         let known = self.memory.of(peer);
         if hello.start > known.start {
@@ -54,7 +54,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// A peer asked for or gave a vote in `term`.
+    /// Records that a peer requested or granted a vote in `term`.
     pub(super) fn remember_vote(&mut self, peer: Slot, term: Term) {
         let known = self.memory.of(peer);
         if term > known.vote {
@@ -62,15 +62,15 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// A peer acknowledged to this leader. The latest counts, in the order of the leader's own chain.
+    /// Records a peer's acknowledgement, if this node is the leader of its term and has the block.
     pub(super) fn remember_accepted(&mut self, peer: Slot, accepted: &Accepted) {
         let leads = matches!(self.stage, Stage::Leader(_)) && accepted.term == self.vote.term;
         if !leads || !self.log.contains(accepted.upto) {
             return;
         }
         let known = self.memory.of(peer);
-        // Where the own chain lacks what was known, this takes its place: a leader asks about no block below the last
-        // that both have.
+        // If this log lacks the recorded block, the new one replaces it: a leader never probes below the last block
+        // that both logs have.
         let further = !self.log.contains(known.accepted) || accepted.upto.height > known.accepted.height;
         let shown = further || self.rules.still_holds(accepted.upto.height, known.accepted.height);
         let promise = Promise {

@@ -1,8 +1,8 @@
-//! Raft as a pure state machine: one short `match` in `step`, one file for each thing that can happen.
+//! The Raft engine, implemented as a state machine without I/O.
 //!
-//! Invariant: a handler changes memory first and stages what must be durable; `step` then seals one write and puts it
-//! out before everything that waits for it.
-//! Leaves safety's decisions to `rules`, the arithmetic to `quorum`.
+//! `step` dispatches each input to a handler, which updates the in-memory state and stages whatever must be durable.
+//! `step` then combines the staged operations into one write, and outputs it before anything that depends on it. All
+//! safety-critical decisions are methods of [`Rules`].
 
 mod departure;
 mod election;

@@ -1,21 +1,19 @@
-//! Keeps whether a leader gets anywhere: leadership hangs on blocks that move, not on contacts that pass.
+//! Stall detection for the leader. Successful heartbeats are not enough to keep leadership: blocks must also commit.
 //!
-//! Invariants: a leader whose blocks wait for their commit for too long, though no quorum is catching up either, gives
-//! way (P-6); one whose own disk is the last to have what the others have committed hands over (D-9), as does one whose
-//! disk has no room (D-8).
-//! Leaves how it is handed over to `transfer`.
+//! The leader steps down if blocks wait too long to commit and no quorum is catching up (P-6). It transfers leadership
+//! if its own disk persistently lags behind the commit height (D-9) or is full (D-8).
 
 use super::rules::Rules;
 use super::state::{Raft, Redraw, Stage};
 use crate::block::Block;
 use crate::input::Tick;
 
-/// The pace of a leader.
+/// The leader's measurements of commit progress and of its own disk lag.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
-    /// Since when the oldest uncommitted block waits, or since when the commit last moved under it.
+    /// Since when uncommitted blocks have waited without the commit height advancing.
     waiting: Option<Tick>,
-    /// Of the window that began at `window`, how long the commit was ahead of the own disk, ms.
+    /// How long the commit height has been ahead of the local disk in the current measurement window, in ms.
     behind_ms: u64,
     window: Tick,
     looked: Tick,
@@ -31,14 +29,15 @@ impl Pace {
         }
     }
 
-    /// The commit moved.
+    /// Restarts the stall timer because the commit height has advanced.
     pub(crate) fn committed(&mut self) {
         self.waiting = None;
     }
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// Looks whether this node should go on leading; `false` where it does not lead any more.
+    /// Steps down or starts a leadership transfer if the leader is stalled. Returns whether this node is still the
+    /// leader.
     pub(super) fn keeps_pace(&mut self) -> bool {
         let now = self.now;
         let stall = self.settings.stall_ms;
@@ -81,7 +80,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         true
     }
 
-    /// Whether blocks get through to a quorum: one that is far behind needs its time before anything is committed.
+    /// Whether a quorum is up to date or catching up. A quorum that lags far needs time before anything can commit.
     fn quorum_gets_on(&self) -> bool {
         let Stage::Leader(lead) = &self.stage else { return false };
         let (own, now, tip) = (self.slot, self.now, self.log.tip().height);

@@ -1,9 +1,8 @@
-//! Keeps whether a node takes part in deciding: what it waits for after a start, and the claim of that start (D-10).
+//! The startup states of a node: waiting for the handshake, recovering, recording its start number, and active (D-10).
 //!
-//! Invariants: nobody takes part before it knows that its disk holds what it promised, and before the number of its
-//! start is durable and higher than any that is remembered of it. The number is claimed then and not before: an old
-//! copy of a disk that crashes again and again while it asks does not count itself past what its peers remember.
-//! Leaves the questions to `hello`, and what was forgotten to `recovery`.
+//! A node becomes active only once it knows that its disk has everything that it promised, and has durably recorded a
+//! start number higher than any that its peers reported. It records the number only then. Otherwise an old copy of a
+//! disk that crashes repeatedly during the handshake would count past the number that its peers have recorded.
 
 use std::collections::BTreeMap;
 
@@ -17,51 +16,52 @@ use crate::input::{Entropy, PersistSeq, Tick};
 use crate::message::Promise;
 use crate::output::{LogOperation, Output, RoleChange};
 
-/// Whether a node takes part.
+/// A node's progress towards being active, that is, voting and acknowledging blocks.
 #[derive(Clone, Debug)]
 pub(super) enum Participation {
-    /// Has not heard enough of what the others remember of it.
+    /// Waiting for enough peers to respond to the startup handshake.
     Waiting(Greeting),
-    /// Has promised something that its disk does not hold.
+    /// Recovering from lost writes: the disk lacks something that the node promised.
     Recovering(Recovery),
-    /// Its disk holds all; takes part once this write, which claims the start, is durable.
+    /// The disk is complete. The node becomes active once `write`, which records the start number, is durable.
     Claiming {
         write: PersistSeq,
-        /// Whether it recovered before, or only waited.
+        /// Whether the node had to recover first.
         recovered: bool,
     },
-    /// Takes part.
+    /// Votes and acknowledges blocks normally.
     Full,
 }
 
-/// A node that waits for its welcomes.
+/// The state of the startup handshake.
 #[derive(Clone, Debug)]
 pub(super) struct Greeting {
     pub(super) since: Tick,
     pub(super) due: Tick,
     pub(super) heard: Heard,
-    /// What others remember that the own disk does not hold; under the own slot, what is noted here.
+    /// Promises that the local disk does not cover, by reporting peer. The local watermark is under this node's own
+    /// slot.
     pub(super) forgotten: BTreeMap<Slot, Promise>,
-    /// The latest membership that others have told, where the own chain has none as late: some whom it names may be
-    /// gone for good.
+    /// The latest membership reported by a peer, if it is newer than the local one. Voters of the local membership may
+    /// have been removed since, and would never respond.
     pub(super) told: Option<(Height, Configuration)>,
 }
 
-/// Where a peer stood when it answered a hello.
+/// A peer's state, as reported in its `Welcome`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stand {
     pub(super) term: Term,
     pub(super) tip: BlockId,
-    /// It takes part itself: neither waits nor recovers.
+    /// Whether the peer is active, that is, neither waiting nor recovering.
     pub(super) takes_part: bool,
 }
 
-/// Who has answered a hello.
+/// The peers that have responded to the handshake, and their reported state.
 pub(super) type Heard = BTreeMap<Slot, Stand>;
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// The first state: waiting, unless there is nobody to wait for. `watermark` is what was noted beside the log,
-    /// `unfinished` what a recovery before this start still had to get.
+    /// Enters the initial state, which is waiting unless there are no other voters. `watermark` is this node's own
+    /// stored promise, and `unfinished` is the block that an interrupted recovery still needed.
     pub(super) fn begin(&mut self, watermark: Option<Promise>, unfinished: Option<BlockId>, entropy: &mut dyn Entropy) {
         let noted = watermark.unwrap_or_default();
         let (voted, accepted) = self.misses(&noted);
@@ -79,7 +79,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
             if forgotten.is_empty() {
                 return self.claim(false);
             }
-            // Nobody else has it: it cannot come back, and going on without it would be a lie.
+            // A sole voter has no peer to recover from, so it stays in recovery. Continuing without the lost writes
+            // would break its promises.
             return self.recover(Heard::new(), forgotten);
         }
         if self.rules.takes_part(true, false) {
@@ -98,7 +99,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         });
     }
 
-    /// Whether this node takes part in deciding.
+    /// Whether this node votes and acknowledges blocks.
     pub(super) fn takes_part(&self) -> bool {
         let recovering = matches!(self.participation, Participation::Recovering(_));
         let full = matches!(self.participation, Participation::Full);
@@ -109,7 +110,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         matches!(self.participation, Participation::Waiting(_))
     }
 
-    /// Whether enough others have answered.
+    /// Ends the handshake if enough peers have responded, then records the start number or begins recovery.
     pub(super) fn try_leave_waiting(&mut self) {
         let Participation::Waiting(greeting) = &mut self.participation else {
             return;
@@ -138,13 +139,14 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.try_leave_recovery();
     }
 
-    /// Claims this start: once it is durable, whatever older copy of this disk is ever started announces no later one.
+    /// Stages the write of the start number. Once it is durable, no older copy of this disk can announce a higher
+    /// number.
     pub(super) fn claim(&mut self, recovered: bool) {
         let write = self.writes.stage(LogOperation::Start(self.start));
         self.participation = Participation::Claiming { write, recovered };
     }
 
-    /// A write is durable: was it the claim?
+    /// Becomes active if the start number is now durable, and announces it to all peers.
     pub(super) fn try_take_part(&mut self) {
         let Participation::Claiming { write, recovered } = self.participation else {
             return;

@@ -1,9 +1,9 @@
-//! Keeps what is on its way to the disk: the writes asked for, and what is durable once each is reported.
+//! Tracking of staged and in-flight log writes, and of what is durable once each completes.
 //!
-//! Invariants: one step asks for at most one write; writes are numbered without gaps and reported in that order (P10);
-//! `durable` names a block of the present chain: a cut pulls it and every pending write back below itself, so the late
-//! completion of an overwritten append proves nothing.
-//! Leaves the meaning of what is written to the modules that stage it.
+//! Invariants:
+//! - A step requests at most one write. Writes are numbered consecutively and complete in order (P10).
+//! - `durable` is a block of the current log. A truncation lowers it and the tip of every pending append, so the late
+//!   completion of an overwritten append does not mark its replacement as durable.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,29 +14,29 @@ use crate::input::{PersistSeq, Tick};
 use crate::message::Promise;
 use crate::output::{Halt, LogOperation, Output};
 
-/// The writes of an engine.
+/// The log writes that an engine has staged or requested.
 #[derive(Clone, Debug)]
 pub(crate) struct Writes<B> {
-    /// Last write asked for.
+    /// The last write requested.
     asked: PersistSeq,
-    /// Last write reported. Invariant: done <= asked.
+    /// The last write reported as complete. Invariant: `completed <= requested`.
     done: PersistSeq,
     /// The write that holds the latest vote record.
     vote: PersistSeq,
-    /// Last block that is durable. Invariant: durable <= tip, in the same chain.
+    /// The last durable block. Invariant: it is in the current log.
     durable: BlockId,
-    /// Writes in flight that append, each with the last block of the present chain that is durable after it.
+    /// In-flight appends, each with the last block of the current log that is durable once it completes.
     appends: VecDeque<(PersistSeq, BlockId)>,
-    /// Operations of the present step.
+    /// The operations staged in the current step.
     staged: Vec<LogOperation<B>>,
-    /// What rides along with the next write.
+    /// A commit hint to piggyback on the next write.
     hint: Option<Height>,
     promises: BTreeMap<Slot, Promise>,
     riding_since: Option<Tick>,
 }
 
 impl<B> Writes<B> {
-    /// Everything up to `durable` was read from the disk.
+    /// Creates a tracker for a log that was loaded from disk up to `durable`.
     pub(crate) fn new(durable: BlockId) -> Self {
         Self {
             asked: PersistSeq(0),
@@ -51,7 +51,7 @@ impl<B> Writes<B> {
         }
     }
 
-    /// Last durable block of the present chain.
+    /// The last durable block of the current log.
     pub(crate) fn durable(&self) -> BlockId {
         self.durable
     }
@@ -60,14 +60,16 @@ impl<B> Writes<B> {
         PersistSeq(self.asked.0.saturating_add(1))
     }
 
-    /// Stages a vote record (P1: one record, and everything that reveals it waits for this write).
+    /// Stages a vote record, replacing any staged earlier in this step. Messages that depend on it wait for this write
+    /// (P1).
     pub(crate) fn stage_vote(&mut self, operation: LogOperation<B>) {
         self.vote = self.next();
         self.staged.retain(|staged| !matches!(staged, LogOperation::SetVote(_)));
         self.staged.push(operation);
     }
 
-    /// Stages what moves nothing in the chain; the write that it goes with.
+    /// Stages an operation that neither appends nor truncates, and returns the number of the write that will contain
+    /// it.
     pub(crate) fn stage(&mut self, operation: LogOperation<B>) -> PersistSeq {
         self.staged.push(operation);
         self.next()
@@ -78,8 +80,8 @@ impl<B> Writes<B> {
         write <= self.done
     }
 
-    /// Stages a cut below which `below` is the last block; `proven` says what a durable block, or one on its way, still
-    /// proves after it.
+    /// Stages a truncation from `from`, after which `below` is the tip. `proven` maps each durable or in-flight tip to
+    /// the block that it still covers after the truncation.
     pub(crate) fn stage_cut(&mut self, from: Height, below: BlockId, proven: &dyn Fn(BlockId, BlockId) -> BlockId) {
         self.durable = proven(self.durable, below);
         for (_, tip) in &mut self.appends {
@@ -94,21 +96,23 @@ impl<B> Writes<B> {
         self.staged.push(LogOperation::Append(blocks));
     }
 
-    /// Lets the commit height ride with the next write (P4: a hint).
+    /// Piggybacks a commit hint on the next write (P4).
     pub(crate) fn ride_hint(&mut self, height: Height, now: Tick) {
         self.hint = Some(height);
         self.riding_since.get_or_insert(now);
     }
 
-    /// Lets what a peer promised ride with the next write.
+    /// Piggybacks a peer's promise on the next write.
     pub(crate) fn ride_promise(&mut self, peer: Slot, promise: Promise, now: Tick) {
         self.promises.insert(peer, promise);
         self.riding_since.get_or_insert(now);
     }
 
-    /// Ends the step: the write to ask for, where there is one. Riders that waited for `patience_ms` go by themselves;
-    /// what a peer promised is synced even then, for on an idle network no other write may follow for days (D-10). What
-    /// the node has promised then, `watermark`, goes with every synced write.
+    /// Ends the step and returns its write, if there is one.
+    ///
+    /// Piggybacked records that have waited for `patience_ms` get a write of their own. That write is synced if it has
+    /// peer promises, because on an idle network no other write may follow for days (D-10). Every synced write includes
+    /// `watermark`, this node's own promise.
     pub(crate) fn seal(
         &mut self,
         rules: &impl Rules,
@@ -139,7 +143,7 @@ impl<B> Writes<B> {
         })
     }
 
-    /// A write was reported.
+    /// Marks all writes up to `seq` as complete. Fails if `seq` was already reported or never requested.
     pub(crate) fn complete(&mut self, seq: PersistSeq) -> Result<(), Halt> {
         let expected = PersistSeq(self.done.0.saturating_add(1));
         if seq < expected || seq > self.asked {
@@ -163,12 +167,12 @@ impl<B> Writes<B> {
         self.vote <= self.done
     }
 
-    /// What a message that reveals the term waits for (P1).
+    /// The pending write, if any, that a message depending on the term or vote must wait for (P1).
     pub(crate) fn after_vote(&self) -> Option<PersistSeq> {
         (!self.vote_is_durable()).then_some(self.vote)
     }
 
-    /// What the acknowledgement of a block of the present chain waits for (P2).
+    /// The pending write, if any, that an acknowledgement of the block at `height` must wait for (P2).
     pub(crate) fn after_block(&self, height: Height) -> Option<PersistSeq> {
         if height <= self.durable.height {
             return None;

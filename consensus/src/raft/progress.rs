@@ -1,9 +1,10 @@
-//! Keeps what a leader knows of one peer, and decides what it may be sent next.
+//! The leader's replication progress and flow control for one peer.
 //!
-//! Invariants: `matched < next`; `matched` rises only by an acknowledgement of this term (never by a refusal, CCF#5325)
-//! and falls only when the peer says hello anew; bytes in flight stay within the window, save that one block always
-//! fits.
-//! Leaves messages and sessions to `replication`.
+//! Invariants:
+//! - `matched < next`.
+//! - `matched` rises only on an acknowledgement of this term, never on a rejection (CCF#5325). It falls only when the
+//!   peer restarts.
+//! - The bytes in flight stay within the send window, except that a single block is always allowed.
 
 use std::collections::VecDeque;
 
@@ -12,59 +13,60 @@ use quipu_crypto::id::{BlockId, Height};
 use crate::input::{FetchId, Tick};
 use crate::message::Report;
 
-/// See [`Progress::link_is_busy`]. A minute by default, in which the longest message crosses a link of 0.5 Mbit/s.
+/// How many stall timeouts a busy link can postpone (see [`PeerProgress::on_link_busy`]). By default this is one
+/// minute, enough for the largest message to cross a 0.5 Mbit/s link.
 const MAX_BUSY_STALLS: u64 = 20;
 
-/// A peer, seen by the leader.
+/// The leader's replication state for one peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
-    /// The last block known to be durable there; `None` before the first acknowledgement.
+    /// The last block known to be durable on the peer, or `None` before its first acknowledgement.
     pub(crate) matched: Option<BlockId>,
     /// The next height to send.
     pub(crate) next: Height,
-    /// How blocks flow.
+    /// Whether the leader is probing or streaming.
     pub(crate) flow: Flow,
-    /// Sent and not acknowledged: last height and bytes of each message.
+    /// The last height and the size in bytes of each unacknowledged message.
     in_flight: VecDeque<(Height, u64)>,
     bytes_in_flight: u64,
-    /// When something in flight was last acknowledged, or the flow began.
+    /// When `matched` last advanced or sending began. The retransmission timeout runs from here.
     moved: Tick,
-    /// When blocks were last sent in a probe, until an answer brings news or shows that nothing was left to send.
+    /// When a probe last carried blocks. Cleared when a response shows progress, or that nothing was left to send.
     probed: Option<Tick>,
-    /// Since when it has been near the end of the chain.
+    /// Since when the peer has been caught up.
     pub(crate) near_since: Option<Tick>,
     /// When `matched` last rose.
     advanced: Tick,
-    /// The first and the last time since then that its link was transmitting a backlog.
+    /// The first and the last time since `last_advance` at which the link was transmitting a backlog.
     busy: Option<(Tick, Tick)>,
-    /// When it last answered in this term.
+    /// When the peer last responded in this term.
     pub(crate) heard: Tick,
-    /// The highest number of a contact that it echoed.
+    /// The highest read token that the peer has echoed.
     pub(crate) token: u64,
-    /// The commit height that it was last told and could use.
+    /// The commit height last sent to the peer, limited to the blocks that the message covered.
     pub(crate) told_commit: Height,
-    /// The last block that clients wait for there.
+    /// The highest block whose commit the peer's clients are waiting for.
     pub(crate) awaits: Height,
-    /// What it says to have executed.
+    /// The peer's latest execution report.
     pub(crate) executed: Report,
-    /// A question to the store on its behalf.
+    /// The pending request to load blocks from the store for this peer.
     pub(crate) fetch: Option<FetchId>,
 }
 
-/// How blocks flow to a peer.
+/// The mode of replication to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
-    /// Looks for where the chains part, one message at a time.
+    /// Searching for the last common block, one message at a time.
     Probe {
-        /// Whether one is under way.
+        /// Whether a probe is outstanding.
         sent: bool,
     },
-    /// The chains meet: everything is sent as it comes.
+    /// The logs match, and new blocks are pipelined up to the send window.
     Stream,
 }
 
 impl Progress {
-    /// A peer of which nothing is known, supposed to stand where the leader stands.
+    /// The progress of a peer whose log is unknown. Probing starts at `next`.
     pub(crate) fn new(next: Height, now: Tick) -> Self {
         Self {
             matched: None,
@@ -91,15 +93,15 @@ impl Progress {
         self.matched.map_or(Height::ZERO, |id| id.height)
     }
 
-    /// Whether blocks get through to it: it has all up to `tip`, or has got further within `patience_ms`, or its
-    /// link was transmitting within that time.
+    /// Whether the peer has everything up to `tip`, or has advanced or had a busy link within the last `patience_ms`.
     pub(crate) fn gets_on(&self, tip: Height, now: Tick, patience_ms: u64) -> bool {
         let progressed = self.busy.map_or(self.advanced, |(_, last)| last);
         self.matched_height() >= tip || now.since(progressed) < patience_ms
     }
 
-    /// Its link is still transmitting, so nothing counts as lost or stalled yet. A peer that refuses the blocks keeps
-    /// the link busy too, so without an acknowledgement this works only for [`MAX_BUSY_STALLS`] times `stall_ms`.
+    /// Postpones the retransmission and stall timeouts because the link is still transmitting. A peer that rejects the
+    /// blocks also keeps the link busy, so without an acknowledgement this lasts at most [`MAX_BUSY_STALLS`] times
+    /// `stall_ms`.
     pub(crate) fn link_is_busy(&mut self, now: Tick, stall_ms: u64) {
         if self.flow == Flow::Stream && self.in_flight.is_empty() {
             self.busy = None;
@@ -113,24 +115,25 @@ impl Progress {
         }
     }
 
-    /// Notes whether it answers and lacks at most `near` of the blocks up to `tip`.
+    /// Updates `near_since`. A peer is caught up if it responded within `patience_ms` and lags `tip` by at most `near`
+    /// blocks.
     pub(crate) fn look_how_near(&mut self, tip: Height, near: u64, now: Tick, patience_ms: u64) {
         let lacks = tip.since(self.matched_height());
         let is_near = self.matched.is_some() && lacks <= near && now.since(self.heard) < patience_ms;
         self.near_since = self.near_since.or(Some(now)).filter(|_| is_near);
     }
 
-    /// Whether anything sent still waits for its acknowledgement.
+    /// Whether no streamed message is awaiting an acknowledgement.
     pub(crate) fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
 
-    /// How much of it that is, by the size of its blocks.
+    /// The total size of the unacknowledged blocks.
     pub(crate) fn bytes_in_flight(&self) -> u64 {
         self.bytes_in_flight
     }
 
-    /// How many bytes may follow now; `None` for none.
+    /// How many more bytes may be sent now, or `None` if nothing may be sent.
     pub(crate) fn room(&self, window: u64) -> Option<u64> {
         match self.flow {
             Flow::Probe { sent } => (!sent).then_some(window),
@@ -139,7 +142,7 @@ impl Progress {
         }
     }
 
-    /// Blocks up to `last` were sent.
+    /// Records that blocks up to `last` were sent.
     pub(crate) fn sent(&mut self, last: Height, bytes: u64, now: Tick) {
         match &mut self.flow {
             Flow::Probe { sent } => {
@@ -159,10 +162,12 @@ impl Progress {
         }
     }
 
-    /// Blocks up to `upto` are durable there, and are the leader's; those up to `owed` are to be. Where that is no news
-    /// and not all, whoever answers may hold the blocks of a probe back, or have no room for them: within
-    /// `patience_ms` they are not sent anew. Then the whole window is: the first message alone may be one of which
-    /// nothing is remembered there, and is passed over again.
+    /// Records that the peer has acknowledged the leader's blocks up to `upto`, where `owed` is the last height that it
+    /// needs.
+    ///
+    /// If a probe's acknowledgement shows no progress and is below `owed`, the peer may be deferring the probe's blocks
+    /// or may be out of disk space, so they are not resent for `patience_ms`. After that the whole window is resent,
+    /// because the peer might skip the first message again if it were sent alone.
     pub(crate) fn acknowledged(&mut self, upto: BlockId, owed: Height, now: Tick, patience_ms: u64) {
         let further = self.matched.is_none_or(|matched| upto.height > matched.height);
         let probes = matches!(self.flow, Flow::Probe { .. });
@@ -195,12 +200,12 @@ impl Progress {
         }
     }
 
-    /// An answer shows that what was sent has arrived, or that nothing was left to send.
+    /// Allows an immediate probe, because a response showed that the last one arrived or that nothing was left to send.
     pub(crate) fn has_news(&mut self) {
         self.probed = None;
     }
 
-    /// Looks again from `next` on: something was refused or lost.
+    /// Returns to probing from `next`, after a rejection or a lost message.
     pub(crate) fn probe(&mut self, next: Height) {
         self.flow = Flow::Probe { sent: false };
         self.in_flight.clear();
@@ -209,13 +214,13 @@ impl Progress {
         self.next = next;
     }
 
-    /// Whether a probe that brought nothing may be made again, with its blocks: they may have been lost, or refused for
-    /// want of room.
+    /// Whether an unsuccessful probe may be resent with its blocks, which may have been lost or rejected for lack of
+    /// disk space.
     pub(crate) fn probes_again(&self, now: Tick, patience_ms: u64) -> bool {
         self.probed.is_none_or(|probed| now.since(probed) >= patience_ms)
     }
 
-    /// Whether what is in flight seems lost: nothing moved for `patience_ms`.
+    /// Whether the blocks in flight seem lost, because none was acknowledged for `patience_ms`.
     pub(crate) fn is_stuck(&self, now: Tick, patience_ms: u64) -> bool {
         self.flow == Flow::Stream && !self.in_flight.is_empty() && now.since(self.moved) >= patience_ms
     }

@@ -1,11 +1,12 @@
-//! Keeps the reads that wait for proof that this node still leads (ReadIndex, thesis 6.4).
+//! Linearizable reads with ReadIndex (Raft thesis, section 6.4).
 //!
-//! Invariants: a read's height is the commit height at the start of a round that began after the read arrived; it is
-//! ready only when a quorum echoed a contact of that round or a later one (C-2r); no round begins before a block of
-//! the own term is committed (C-1r). All reads that wait share a round, and one begins only with what leaves for
-//! everybody: with a block, whose commit then confirms it, or with contacts. While blocks are on their way, reads wait
-//! for the next one or for the last commit; only a quiet leader sends contacts for reads alone, and then one round at a
-//! time.
+//! A read's index is the commit height at the start of a round that began after the read arrived. The read is confirmed
+//! once a quorum has echoed the token of that round or a later one (C-2r). No round begins before the leader has
+//! committed a block of its own term (C-1r).
+//!
+//! All waiting reads share a round, which begins with the next broadcast of a block or a heartbeat. While blocks are
+//! uncommitted, reads wait for the next block or for the last commit. Only an idle leader sends heartbeats just for
+//! reads, and then one round at a time.
 
 use std::collections::VecDeque;
 
@@ -17,16 +18,16 @@ use crate::block::Block;
 use crate::input::ReadTicket;
 use crate::output::Output;
 
-/// Reads at a leader.
+/// The leader's unconfirmed reads.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reads {
-    /// Those that came since anything left.
+    /// Reads that arrived since the last broadcast, and have no round yet.
     waiting: Vec<ReadTicket>,
-    /// Under way, the oldest first.
+    /// The rounds awaiting confirmation, oldest first.
     rounds: VecDeque<Round>,
 }
 
-/// Reads that share one proof.
+/// Reads that are confirmed by the same token.
 #[derive(Clone, Debug)]
 struct Round {
     token: u64,
@@ -35,7 +36,7 @@ struct Round {
 }
 
 impl Reads {
-    /// All reads, which nobody will confirm here any more.
+    /// Returns all unconfirmed reads, so that they can be failed when the leader steps down.
     pub(crate) fn into_tickets(self) -> impl Iterator<Item = ReadTicket> {
         self.rounds
             .into_iter()
@@ -45,7 +46,7 @@ impl Reads {
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// A client wants to read.
+    /// Queues a linearizable read, or fails it if this node is not the leader.
     pub(super) fn read(&mut self, ticket: ReadTicket) {
         match &mut self.stage {
             Stage::Leader(lead) => {
@@ -59,15 +60,15 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Something is about to leave for everybody: with it, a round begins for the reads that wait, unless it is too
-    /// early.
+    /// Begins a round for the waiting reads, if the leader has committed a block of its term. Called just before a
+    /// broadcast, which carries the round's token.
     pub(super) fn begin_read_round(&mut self) {
         let Stage::Leader(lead) = &mut self.stage else { return };
         let early = !self.rules.reads_at(self.commit.term, self.vote.term);
         if early || lead.reads.waiting.is_empty() {
             return;
         }
-        // A reader at a follower waits until what it may see is committed there.
+        // A read served by a follower waits until the follower knows that the read index is committed.
         let seen = self.commit.height;
         for peer in lead.progress.values_mut() {
             peer.awaits = peer.awaits.max(seen);
@@ -80,9 +81,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
         });
     }
 
-    /// Sends contacts for the reads that wait, where nothing else will leave soon and no round runs. What is appended
-    /// and not committed brings more: the block after it, or its commit, at which this is asked again; at the latest
-    /// the next heartbeat. Who decides alone waits for nobody.
+    /// Broadcasts a heartbeat for the waiting reads, unless a round is running or another broadcast is due soon. An
+    /// uncommitted block leads to one: the next block, this check after its commit, or at the latest the next regular
+    /// heartbeat. A leader that is a quorum by itself does not wait.
     fn contact_for_reads(&mut self) {
         let Stage::Leader(lead) = &self.stage else { return };
         let own = self.slot;
@@ -95,7 +96,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.contact_all();
     }
 
-    /// An answer or a commit came: which rounds are confirmed?
+    /// Releases the reads of all confirmed rounds, and starts a new round if one is needed.
     pub(super) fn check_reads(&mut self) {
         loop {
             self.contact_for_reads();

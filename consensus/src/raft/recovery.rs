@@ -1,7 +1,9 @@
-//! Keeps a node that forgot something it promised: what it must have again, and when it surely has (D-4, D-10).
+//! Recovery from lost writes: what the node must obtain again, and when it may become active (D-4, D-10).
 //!
-//! Invariants: it decides nothing and acknowledges nothing, but takes blocks; it never votes in a term in which it may
-//! have voted; that it recovers is on its disk before anything that it does meanwhile, so a restart goes on with it.
+//! Invariants:
+//! - A recovering node stores blocks, but does not vote or acknowledge.
+//! - It never votes in a term in which it may already have voted.
+//! - The recovery is recorded on disk before anything else that the node writes, so it resumes after a restart.
 
 use std::collections::BTreeMap;
 
@@ -15,19 +17,21 @@ use crate::input::Tick;
 use crate::message::Promise;
 use crate::output::LogOperation;
 
-/// A node that forgot a promise.
+/// The state of a node that is recovering from lost writes.
 #[derive(Clone, Debug)]
 pub(super) struct Recovery {
     pub(super) heard: Heard,
-    /// What is remembered, by whom; under the own slot, what is noted here.
+    /// Promises that the local disk did not cover, by reporting peer. The local watermark is under this node's own
+    /// slot.
     forgotten: BTreeMap<Slot, Promise>,
-    /// When to ask those again who have not answered, or did not take part themselves.
+    /// When to resend `Hello` to peers that have not responded or were not active.
     pub(super) due: Tick,
-    /// The block that the disk says it must get.
+    /// The block that is recorded on disk as the target of the recovery.
     noted: Option<BlockId>,
 }
 
-/// The most of both: a later block supersedes an earlier one, for only what was never final is ever replaced.
+/// The field-wise maximum of two promises. The later block supersedes the earlier, because only uncommitted blocks are
+/// ever replaced.
 pub(super) fn most(one: Promise, other: Promise) -> Promise {
     let place = |id: &BlockId| (id.term, id.height);
     Promise {
@@ -39,33 +43,33 @@ pub(super) fn most(one: Promise, other: Promise) -> Promise {
 }
 
 impl Recovery {
-    /// Everything that is remembered, in one.
+    /// The maximum of all lost promises.
     fn promised(&self) -> Promise {
         self.forgotten.values().copied().reduce(most).unwrap_or_default()
     }
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// Whether the own disk lacks a vote, and whether it lacks a block, that was promised.
+    /// Returns whether the local disk lacks the promised vote, and whether it lacks the promised block.
     ///
-    /// A chain has moved on since a block was last acknowledged, and lawfully lost it, where it was sound in a later
-    /// term than that, and without the block. Two things show such a term:
-    /// * that of its last block: nobody holds a block before its term;
-    /// * the note beside the log, where it names exactly the last block. It was written by a node that took part, in
-    ///   that term or a later one, and whose chain ended there; all that it had acknowledged in earlier terms it held,
-    ///   or had cut lawfully. What it appended since and forgot, it acknowledged in that term or a later one. Only the
-    ///   note of this start counts: what a recovering node appends proves nothing of what it forgot.
+    /// A missing block was truncated legitimately, not lost, if the log is known to have been intact without it in a
+    /// term after the one in which it was last acknowledged. There are two sources for such a term:
+    /// - The term of the last block, because no node has a block before its term.
+    /// - The watermark, if its block is exactly the tip. An active node wrote it in that term or later, with a log that
+    ///   ended there. That node still had, or had legitimately truncated, everything that it acknowledged in earlier
+    ///   terms. Anything that it appended afterwards and lost was acknowledged in that term or later. Only the
+    ///   watermark loaded at startup counts, because blocks appended during recovery prove nothing about what was lost.
     pub(super) fn misses(&self, promised: &Promise) -> (bool, bool) {
         let voted = promised.vote > self.vote.term;
         let sound_in = self.rules.sound_in(self.log.tip().term, self.noted_in);
-        // What is committed up to its height is as good as the block, see `try_leave_recovery`.
+        // Having committed up to the block's height is as good as having the block. See `try_finish_recovery`.
         let accepted = !self.rules.settles(self.commit.height, promised.accepted.height)
             && !self.log.contains(promised.accepted)
             && sound_in <= promised.accepted_in;
         (voted, accepted)
     }
 
-    /// Begins to recover what was forgotten; the votes of those terms may be given.
+    /// Enters recovery, and forfeits this node's vote in every term in which it may have voted.
     pub(super) fn recover(&mut self, heard: Heard, forgotten: BTreeMap<Slot, Promise>) {
         let votes = forgotten.values().map(|promise| promise.vote);
         let terms = heard.values().map(|stand| stand.term);
@@ -80,7 +84,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.spend(spent);
     }
 
-    /// Another answer to a recovering node's hello, and what that peer remembers beyond the own disk.
+    /// Handles a `Welcome` during recovery. `remembered` is the peer's recorded promise, if the local disk does not
+    /// cover it.
     pub(super) fn learn(&mut self, from: Slot, stand: Stand, remembered: Option<Promise>) {
         let Participation::Recovering(recovery) = &mut self.participation else {
             return;
@@ -92,8 +97,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.try_leave_recovery();
     }
 
-    /// Writes down what must be had again, where the disk does not say so yet: the next start may find its disk fit
-    /// for all that is remembered, and still lack what this start has learned.
+    /// Records the recovery target on disk if it has changed. After a restart, the disk might cover every promise
+    /// reported then, and still lack a block that this process learned about.
     fn note_recovery(&mut self) {
         let Participation::Recovering(recovery) = &mut self.participation else {
             return;
@@ -105,7 +110,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// The vote of `term` may be given, and forgotten: it counts as given to itself, so nobody gets it a second time.
+    /// Forfeits the vote in `term`, which may have been cast and lost. Recording a vote for this node itself prevents a
+    /// second vote.
     fn spend(&mut self, term: Term) {
         if term > self.vote.term {
             self.follow(term, None);
@@ -116,17 +122,17 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Leaves recovery once the own chain must have every block that this node may ever have helped to commit.
+    /// Ends the recovery once the log must contain every block that this node may have helped to commit.
     ///
-    /// What is remembered is the least of what was promised: a memory that was not synced yet is gone with a crash of
-    /// the one who kept it. Whoever else held such a block has it on its disk, though, unless it recovers as well, and
-    /// every vote that counted has moved its voter's term. So it is over
-    /// * with a block committed in a later term than all that is remembered, and than the terms of a quorum of those
-    ///   who take part, itself not counted, when they answered: its leader won after this start, over all that was
-    ///   final;
-    /// * or, once every other voter has answered, with the forgotten blocks, and where those who have a better chain,
-    ///   or had one and recover, would with this node be no quorum. What is committed up to the height of a block is as
-    ///   good as the block: if it is not among it, it was never final.
+    /// The reported promises are only a lower bound, because a peer loses unsynced records when it crashes. However,
+    /// any other node that stored such a block still has it unless it is recovering too, and every vote that counted
+    /// advanced its voter's term. The recovery therefore ends in either of two cases:
+    /// - A block is committed whose term is higher than that of every lost block, and higher than the terms reported by
+    ///   a quorum of active peers, not counting this node. Its leader was elected after this start, and so has every
+    ///   committed block.
+    /// - All other voters have responded, the lost blocks are durable again, and this node does not form a quorum with
+    ///   the peers that have a more up-to-date log or are not active. Having committed up to a block's height is as
+    ///   good as having the block: if it is not in the committed chain, it was never committed.
     pub(super) fn try_leave_recovery(&mut self) {
         let Participation::Recovering(recovery) = &self.participation else {
             return;

@@ -1,9 +1,8 @@
-//! Keeps which stored blocks are damaged here, and gets them again by their hash from any peer that has them (R-18,
-//! D-3; "Protocol-Aware Recovery", FAST 2018).
+//! Repair of corrupt stored blocks with copies from peers (R-18, D-3; "Protocol-Aware Recovery", FAST 2018).
 //!
-//! Invariants: a damaged block is never cut, only written again; what comes is believed for its hash alone, so whoever
-//! sends it need not be trusted; questions go to one peer after the other, one at a time for each block. Every node
-//! answers, in every state. Leaves finding the damage, and reading around it meanwhile, to the host.
+//! A corrupt block is rewritten in place, never truncated. A copy is verified by its hash, so the sender need not be
+//! trusted. The node asks its peers in turn, with one outstanding request per block. Nodes serve repair requests in
+//! every role. The host detects the corruption, and copes with the unreadable block until it is repaired.
 
 use std::collections::BTreeMap;
 
@@ -17,36 +16,36 @@ use crate::input::{FetchId, Tick};
 use crate::message::{Found, Message, Want};
 use crate::output::{Class, LogOperation, Output};
 
-/// Most blocks that are asked for at a time. The host reports the others again when it meets them again.
+/// The maximum number of blocks under repair at once. The host reports any others again when it next reads them.
 const MOST_WANTED: usize = 64;
 
-/// The damaged blocks, and the questions of others.
+/// The local blocks under repair, and the repair requests from peers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Repairs {
     wanted: BTreeMap<Height, Wanted>,
-    /// Questions that wait for the store: one a peer, so that nobody can make a node read all day.
+    /// Peer requests that wait for the store. Limited to one per peer, to bound the disk reads that a peer can cause.
     asked: BTreeMap<Slot, (FetchId, Want)>,
 }
 
-/// A block that is damaged here.
+/// A corrupt local block that is being requested from peers.
 #[derive(Clone, Debug)]
 struct Wanted {
     hash: Hash,
-    /// Who was asked last.
+    /// The peer that was asked last.
     asked: Option<Slot>,
-    /// When the next one is asked.
+    /// When to ask the next peer.
     due: Tick,
 }
 
 impl Repairs {
-    /// Blocks from `from` on are not in the chain any more.
+    /// Cancels the repair of the truncated blocks, at `from` and above.
     pub(crate) fn truncated(&mut self, from: Height) {
         self.wanted.retain(|height, _| *height < from);
     }
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// The host could not read that block.
+    /// Rewrites a corrupt block from memory if possible, and otherwise requests it from peers.
     pub(super) fn damaged(&mut self, height: Height, hash: Hash) {
         if height > self.log.tip().height || self.log.id(height).is_some_and(|id| id.hash != hash) {
             return;
@@ -62,7 +61,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Asks the next peer for each damaged block whose last question has had its time.
+    /// Requests each corrupt block from the next connected peer, once its previous request has timed out.
     pub(super) fn ask_for_damaged(&mut self) {
         if self.repairs.wanted.is_empty() {
             return;
@@ -85,7 +84,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// A peer's copy is damaged.
+    /// Serves a peer's repair request from memory, or loads the block from the store.
     pub(super) fn want(&mut self, from: Slot, want: Want) {
         let held = self.log.block(want.height).filter(|block| block.id().hash == want.hash);
         if let Some(block) = held.cloned() {
@@ -95,7 +94,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return self.answer_want(from, want, None);
         }
         if self.repairs.asked.contains_key(&from) {
-            return; // asked again in its time
+            return; // The peer retries after its timeout.
         }
         let fetch = self.next_fetch();
         self.repairs.asked.insert(from, (fetch, want));
@@ -107,7 +106,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         });
     }
 
-    /// Blocks from the store that answer a peer's question; `false` where the question was another.
+    /// Responds to the repair request that `fetch` was for. Returns `false` if it was not for a repair.
     pub(super) fn loaded_for_repair(&mut self, fetch: FetchId, blocks: &[B]) -> bool {
         let asked = self.repairs.asked.iter().find(|(_, (asked, _))| *asked == fetch);
         let Some((peer, want)) = asked.map(|(peer, (_, want))| (*peer, *want)) else {
@@ -123,7 +122,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.send(to, Class::Bulk, Message::Found(Found { height, hash, block }));
     }
 
-    /// A peer has it, or says that it has not: then the next one is asked in its time.
+    /// Rewrites the corrupt block if the response has a matching copy. Otherwise the next peer is asked after the
+    /// timeout.
     pub(super) fn found(&mut self, found: Found<B>) {
         let Some(wanted) = self.repairs.wanted.get(&found.height) else {
             return;

@@ -1,8 +1,11 @@
-//! The leader's side of replication: proposals, batches, contacts, answers, commit.
+//! The leader's side of replication: proposals, batching, heartbeats, responses and commit.
 //!
-//! Invariants: blocks leave before the own sync, but the leader counts itself only after it (P3); commit moves only by
-//! counting a block of the own term; what an answer says is believed only of blocks in the own chain.
-//! Leaves what a peer may be sent next to `progress`, and blocks below memory to the host's store (`Output::Fetch`).
+//! Invariants:
+//! - The leader sends blocks before its own fsync, but counts itself towards the quorum only afterwards (P3).
+//! - Only a block of the leader's own term commits by counting replicas.
+//! - An acknowledgement counts only if its block is in the leader's log.
+//!
+//! Blocks that are no longer in memory are loaded from the host's store (`Output::Fetch`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +43,7 @@ impl Leadership {
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// The peers of the configuration in force, and those who leave: newcomers start at the leader's tip.
+    /// Starts tracking every member or removed node that has no progress entry yet. Probing begins at the leader's tip.
     pub(super) fn refresh_peers(&mut self) {
         let Stage::Leader(lead) = &mut self.stage else { return };
         let next = self.log.tip().height.next();
@@ -52,7 +55,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Everybody who is sent blocks.
+    /// All peers to which the leader replicates.
     fn audience(&self) -> Vec<Slot> {
         match &self.stage {
             Stage::Leader(lead) => lead.progress.keys().copied().collect(),
@@ -60,22 +63,24 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// The host made a block at [`crate::engine::Engine::proposal`].
+    /// Appends and replicates a block that the host built for [`crate::engine::Engine::proposal`].
     pub(super) fn propose(&mut self, block: B, awaited_by: &BTreeSet<Slot>) {
         let Some(place) = self.proposal() else {
             return self.halt(Halt::Invariant(
-                "a block is proposed only where a proposal is asked for",
+                "a block may be proposed only while the engine offers a proposal",
             ));
         };
         let fits = self.log.fits(&block) && block.id().term == place.term && block.is_opening() == place.opening;
         if !fits {
             return self.halt(Halt::Invariant(
-                "a proposed block stands on the tip, in the term, opening it first",
+                "a proposed block must extend the tip in the current term, with the opening block first",
             ));
         }
         let next = block.configuration();
         if next.as_ref().is_some_and(|next| !self.admits(place.change, next)) {
-            return self.halt(Halt::Invariant("a proposed membership block may stand there"));
+            return self.halt(Halt::Invariant(
+                "a proposed membership block must be allowed at its position",
+            ));
         }
         if let Stage::Leader(lead) = &mut self.stage {
             lead.opened = true;
@@ -93,7 +98,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// A leader's clock: check-quorum, lost messages, silence, a transfer that failed.
+    /// The leader's periodic work: check-quorum, transfer timeout, stall detection, retransmission and heartbeats.
     pub(super) fn leader_tick(&mut self) {
         let Stage::Leader(lead) = &mut self.stage else { return };
         let (own, now, patience) = (self.slot, self.now, self.settings.election_max_ms);
@@ -132,7 +137,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// A contact to everyone, blocks or none.
+    /// Sends a heartbeat to every peer, even if blocks are in flight to it.
     pub(super) fn contact_all(&mut self) {
         let due = self.now.plus(self.settings.heartbeat_ms);
         if let Stage::Leader(lead) = &mut self.stage {
@@ -144,8 +149,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// An append without blocks. It rests on what surely fits, so that it never overtakes blocks and is refused; only a
-    /// peer that is being probed is asked at the probe.
+    /// Sends an `Append` without blocks. Its `previous` is the matched block, so it is not rejected if it overtakes
+    /// blocks in flight. For a peer that is being probed, the heartbeat doubles as the probe.
     fn contact(&mut self, to: Slot) {
         let Stage::Leader(lead) = &mut self.stage else { return };
         let Some(peer) = lead.progress.get_mut(&to) else { return };
@@ -188,7 +193,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.send(to, class, Message::Append(append));
     }
 
-    /// Sends what there is and what the window admits.
+    /// Sends as many pending blocks to the peer as the send window allows.
     pub(super) fn replicate(&mut self, to: Slot) {
         loop {
             let Stage::Leader(lead) = &mut self.stage else { return };
@@ -218,7 +223,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Asks the store for what a peer needs next and memory no longer holds.
+    /// Asks the host to load the blocks that a peer needs next, which are no longer in memory.
     fn fetch_for(&mut self, to: Slot, room: u64) {
         let fetch = self.next_fetch();
         let Stage::Leader(lead) = &mut self.stage else { return };
@@ -232,7 +237,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         });
     }
 
-    /// Blocks from the store: for a peer whose copy is damaged, or for one that is far behind.
+    /// Handles blocks loaded from the store, for a repair request or for a lagging peer.
     pub(super) fn loaded(&mut self, fetch: FetchId, previous: BlockId, blocks: Vec<B>) {
         if self.loaded_for_repair(fetch, &blocks) {
             return;
@@ -247,7 +252,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return;
         };
         if Some(previous.height) != peer.next.previous() {
-            // An answer came meanwhile, and something else is to be sent next.
+            // A response changed `next` while the blocks were being loaded.
             return self.replicate(to);
         }
         if !log::chained(previous, &blocks) || !self.log.contains(last) {
@@ -260,7 +265,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.replicate(to);
     }
 
-    /// Stored durably there.
+    /// Handles a follower's acknowledgement.
     pub(super) fn accepted(&mut self, from: Slot, accepted: &Accepted) {
         self.remember_accepted(from, accepted);
         let contained = self.log.contains(accepted.upto);
@@ -278,7 +283,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.answered(from);
     }
 
-    /// Does not fit there, or this leadership is over.
+    /// Handles a rejection: steps down if it has a higher term, and otherwise probes for the last common block.
     pub(super) fn rejected(&mut self, from: Slot, rejected: &Rejected) {
         if self.rules.heeds_later_term(rejected.term, self.vote.term) {
             return self.follow(rejected.term, None);
@@ -301,13 +306,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
                 }
                 peer.probe(next);
                 if !again || (next > tip && rejected.tip.height == tip) {
-                    // The same question would get the same answer, be it that a recovering node holds everything and
-                    // may not say so: the next contact asks again.
+                    // The same probe would get the same rejection, for example from a recovering node that has every
+                    // block but may not acknowledge. Leave the retry to the next heartbeat.
                     peer.flow = Flow::Probe { sent: true };
                 }
             }
-            // Blocks went missing on the way: what is matched stays matched. They go out again at once, but only once
-            // in a while: whoever holds them back without a word would be sent them without an end.
+            // Blocks were lost in transit, which does not affect the match index. Resend them immediately, but
+            // rate-limited: a follower that silently defers them would otherwise receive them endlessly.
             Flow::Stream if rejected.previous > matched => {
                 let again = peer.probes_again(peer.heard, retry);
                 peer.probe(matched.next());
@@ -331,7 +336,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Where to ask next.
+    /// The height from which to probe after a rejection.
     fn next_probe(&self, from: Slot, rejected: &Rejected) -> Height {
         let matched = match &self.stage {
             Stage::Leader(lead) => lead.progress.get(&from).map_or(Height::ZERO, Progress::matched_height),
@@ -340,11 +345,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.rules.next_after_refusal(self.meeting_point(rejected), matched)
     }
 
-    /// Where the chains can meet at the latest, from what a refusal shows of the other chain: each round leaves out at
-    /// least one term of one of the two.
+    /// The height after the last block at which the logs can still match, judging by a rejection. Each round trip skips
+    /// at least one term of one of the logs.
     fn meeting_point(&self, rejected: &Rejected) -> Height {
         if rejected.tip.height >= rejected.previous && self.log.contains(rejected.tip) {
-            // The follower holds what was asked for, and says from where on it can be sent more.
+            // The follower has the probed block, and its reported tip says where to continue.
             return rejected.tip.height.next();
         }
         let limit = rejected
@@ -369,7 +374,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// The peer that answers in this leadership, noted as live.
+    /// Records a response and its echoed token, and returns the sender's progress. Returns `None` unless this node
+    /// leads the response's term.
     fn answering(&mut self, from: Slot, term: Term, token: u64) -> Option<&mut Progress> {
         let Stage::Leader(lead) = &mut self.stage else {
             return None;
@@ -383,7 +389,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         Some(peer)
     }
 
-    /// What follows from any answer.
+    /// Does the work that any response can unblock.
     fn answered(&mut self, from: Slot) {
         self.try_commit();
         self.check_reads();
@@ -393,7 +399,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.try_leave();
     }
 
-    /// Commits what a quorum holds durably, where a block of the own term is among it.
+    /// Commits the highest block that is durable on a quorum, if it is of the leader's term.
     pub(super) fn try_commit(&mut self) {
         let Stage::Leader(lead) = &self.stage else { return };
         let own = self
@@ -413,14 +419,14 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
         self.commit_to(id);
         self.tell_who_leaves();
-        // First, for contacts that reads need tell of the commit as well.
+        // Reads go first, because any heartbeats that they trigger also announce the commit.
         self.check_reads();
         for peer in self.audience() {
             self.tell_awaited_commit(peer);
         }
     }
 
-    /// Tells a follower at once whose clients may wait for what is committed.
+    /// Announces the commit height immediately if the follower's clients may be waiting for it.
     fn tell_awaited_commit(&mut self, to: Slot) {
         let Stage::Leader(lead) = &self.stage else { return };
         if lead
@@ -432,7 +438,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Tells an idle follower what it has not heard of; a busy one hears it with the next blocks.
+    /// Announces a new commit height to an idle follower. A busy follower learns it with the next blocks.
     fn tell_commit(&mut self, to: Slot) {
         let Stage::Leader(lead) = &self.stage else { return };
         let Some(peer) = lead.progress.get(&to) else { return };
@@ -442,7 +448,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// A new session: whatever was in flight is gone.
+    /// Restarts replication on a new session, because everything in flight on the old one is lost.
     pub(super) fn resume(&mut self, to: Slot) {
         let Stage::Leader(lead) = &mut self.stage else { return };
         let Some(peer) = lead.progress.get_mut(&to) else { return };
@@ -455,7 +461,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.replicate(to);
     }
 
-    /// A peer started anew: what it acknowledged before is asked for again, not assumed.
+    /// Resets the progress of a peer that has restarted, since it may have lost blocks that it acknowledged.
     pub(super) fn forget_progress(&mut self, of: Slot) {
         let Stage::Leader(lead) = &mut self.stage else { return };
         if let Some(peer) = lead

@@ -1,9 +1,8 @@
-//! Keeps what this node has signed, and has it sign what its leader names: the material of commit certificates.
+//! Signing of blocks for commit certificates: which block the leader requests, and whether a voter may sign it.
 //!
-//! Invariants: a node signs only blocks that it has accepted in their own term, in ascending (view, height), and never
-//! two of one place (P8, H-5). The record of a signature goes with the write of its block, and the signature waits for
-//! both. The same statement may be said again, for the first may be lost.
-//! Leaves making, gathering and judging signatures to the host.
+//! A node signs only blocks that it accepted in their own term, in ascending (term, height) order, and never two blocks
+//! for one term and height (P8, H-5). The signature is sent only once the block and a record of the signature are
+//! durable. It may be repeated in case it was lost. The host creates, collects and verifies the signatures.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Term};
@@ -14,21 +13,22 @@ use crate::block::Block;
 use crate::input::{PersistSeq, Tick};
 use crate::output::{LogOperation, Output};
 
-/// The signatures of a node.
+/// The record of this node's last commit signature.
 #[derive(Clone, Debug)]
 pub(super) struct Signatures {
-    /// The last statement: its view and its block.
+    /// The term and block of the last signature.
     last: Option<(Term, BlockId)>,
-    /// When this process put it out, and the write with its record.
+    /// When this process last output that signature, and the write that contains its record.
     said: Option<(Tick, PersistSeq)>,
 }
 
-/// What a leader asks the others to sign.
+/// The leader's request for commit signatures.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Request {
-    /// The height of the block; zero for none.
+    /// The height of the block to sign, or zero for none.
     pub(super) at: Height,
-    /// Another one is wanted: the next, or the tip from this time on.
+    /// Set if the host wants a new certificate. The next proposed block is used, or the tip if none is proposed by this
+    /// time.
     next: Option<Tick>,
 }
 
@@ -39,7 +39,7 @@ impl Signatures {
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// The host wants a certificate.
+    /// Schedules a request for signatures because the host wants a certificate.
     pub(super) fn certify(&mut self) {
         let due = self.now.plus(self.settings.heartbeat_ms);
         if let Stage::Leader(lead) = &mut self.stage {
@@ -47,7 +47,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// The host has the certificate of the block at `height`. Another one may have been asked for since.
+    /// Stops requesting signatures once the block at `height` is certified, unless a higher block has been requested
+    /// since.
     pub(super) fn certified(&mut self, height: Height) {
         if let Stage::Leader(lead) = &mut self.stage
             && lead.request.at <= height
@@ -56,7 +57,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// The leader has appended a block: where one is wanted, that is the one to sign.
+    /// Selects the tip as the block to sign, if the host wants a certificate.
     pub(super) fn ask_for_signatures(&mut self) {
         let tip = self.log.tip().height;
         let Stage::Leader(lead) = &mut self.stage else { return };
@@ -66,7 +67,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Where nothing is proposed, the last block serves; one of an earlier term would prove nothing.
+    /// Requests signatures for the tip if no block was proposed in time. The tip must be of the current term.
     pub(super) fn ask_for_the_tip(&mut self) {
         let tip = self.log.tip();
         let Stage::Leader(lead) = &self.stage else { return };
@@ -77,8 +78,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Signs the block at `height`, where it is here and may be signed. The leader repeats what it asks for, so nothing
-    /// is noted of a block that has not come yet.
+    /// Outputs a request to sign the block at `height`, if it is in the log and may be signed. A block that has not
+    /// arrived yet is ignored, because the leader repeats its request.
     pub(super) fn sign(&mut self, height: Height) {
         let asked = height > Height::ZERO && self.takes_part();
         let Some(block) = self.log.id(height).filter(|_| asked) else {
@@ -117,11 +118,12 @@ impl<B: Block, R: Rules> Raft<B, R> {
         });
     }
 
-    /// Has recovered, and does not know what it signed before: it signs no more in the present term.
+    /// Forbids further signatures in the current term, because a recovered node does not know what it signed before.
     ///
-    /// That term is no earlier than any in which it may have signed. Whoever led such a term was elected before this
-    /// start, so one of a quorum without this node was in that term when it answered. The recovery ended with a block
-    /// of a later term than all these, or all had answered, and the node has taken the latest of their terms.
+    /// The node cannot have signed in a later term. The leader of any term in which it signed was elected before this
+    /// start, so every quorum of other nodes includes one that had reached that term when it responded. The recovery
+    /// ended either with a block of a term later than such a quorum reported, or after all voters responded and the
+    /// node adopted their highest term.
     pub(super) fn sign_no_more_in_this_term(&mut self) {
         let view = self.vote.term;
         let block = BlockId {

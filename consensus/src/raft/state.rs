@@ -1,8 +1,9 @@
-//! Keeps the state of a node: what every handler beside this file reads and moves.
+//! The state of the engine, and the basic operations that all handlers share.
 //!
-//! Invariants: `commit <= tip` and commit never falls; `vote.term` never falls; `log.base <= commit`; once `halted` is
-//! set nothing is put out any more.
-//! Leaves every decision to the handlers and the rules.
+//! Invariants:
+//! - `log.base <= commit <= tip`.
+//! - The commit height and the term never decrease.
+//! - Once `halted` is set, the engine outputs nothing more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,59 +36,60 @@ pub struct Raft<B, R> {
     pub(super) settings: Settings,
     pub(super) slot: Slot,
     pub(super) incarnation: Incarnation,
-    /// The number of this start; on disk, and told to the peers, once it is claimed.
+    /// The start number of this process. It is recorded on disk and announced to peers when the node becomes active.
     pub(super) start: u64,
-    /// Tells this process from every other of this node.
+    /// A random number that distinguishes this process from other processes of the same node.
     pub(super) nonce: u64,
-    /// Time of the present step. Never goes back.
+    /// The time of the current step. It never decreases.
     pub(super) now: Tick,
-    /// Term and vote as the node acts on them; on disk once `writes.vote_is_durable()`.
+    /// The current term and vote. They are on disk once `writes.is_vote_durable()`.
     pub(super) vote: VoteRecord,
-    /// The chain in memory, appended before it is durable.
+    /// The in-memory log, including blocks that are not durable yet.
     pub(super) log: Log<B>,
     pub(super) writes: Writes<B>,
     /// The last block known to be committed. Invariant: commit <= tip.
     pub(super) commit: BlockId,
-    /// The term in which the chain came to end where it ends. After a start without a note of it the term of the last
-    /// block: never a later one than the true one, for what is noted here is taken for a proof, see `misses`.
+    /// The term in which this node accepted its current tip. After a start without a matching watermark, it is the
+    /// tip's own term. It must never be too high, because lost-write detection relies on it (see
+    /// `missing_vote_and_block`).
     pub(super) accepted_in: Term,
-    /// The term in which the chain ended exactly where this start found its end, as is noted; zero for no such note.
+    /// The `accepted_in` term of the watermark loaded at startup, if its block was exactly the tip. Zero otherwise.
     pub(super) noted_in: Term,
     pub(super) membership: Membership,
     pub(super) stage: Stage,
     pub(super) participation: Participation,
     pub(super) memory: Memory,
     pub(super) signatures: Signatures,
-    /// The live session of each peer that can be reached.
+    /// The current session of each connected peer.
     pub(super) sessions: BTreeMap<Slot, SessionId>,
-    /// Whom this node follows in its term.
+    /// The leader of the current term, if known.
     pub(super) leader: Option<Slot>,
-    /// When that leader was last heard.
+    /// When the last `Append` from that leader arrived.
     pub(super) leader_heard: Tick,
     /// A leader that is treated as failed for a term.
     pub(super) distrusted: Option<(Term, Slot)>,
     pub(super) suspects: Suspects,
     pub(super) horizon: Horizon,
     pub(super) may_campaign: bool,
-    /// Whether the disk has room for blocks.
+    /// Whether the disk has space for more blocks.
     pub(super) may_append: bool,
     pub(super) repairs: Repairs,
-    /// Number of the latest question to the store.
+    /// The number of the latest `Output::Fetch`.
     pub(super) fetches: u64,
-    /// When to campaign.
+    /// When the election timeout expires.
     pub(super) deadline: Tick,
-    /// Whether this step asks for a new draw of `deadline`.
+    /// How to reset `election_deadline` at the end of this step.
     pub(super) redraw: Redraw,
-    /// Number of the latest candidacy or question about one, within this start.
+    /// The number of the latest campaign or pre-vote of this process.
     pub(super) round: u64,
     pub(super) executed: Report,
-    /// What this step puts out, save the write, which goes first.
+    /// The outputs of the current step, except the write, which is output before them.
     pub(super) effects: Vec<Output<B>>,
     pub(super) broken: Option<Halt>,
     pub(super) halted: bool,
 }
 
-/// What a node does in its term.
+/// The Raft role, with the state that only this role needs.
 #[derive(Clone, Debug)]
 pub(super) enum Stage {
     Follower,
@@ -96,21 +98,22 @@ pub(super) enum Stage {
     Leader(Leadership),
 }
 
-/// How to draw the deadline anew at the end of a step.
+/// How to reset the election timer at the end of a step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Redraw {
-    /// Not at all.
+    /// Keep the current deadline.
     #[default]
     No,
-    /// Between the shortest and the longest election timeout.
+    /// Use a random timeout between the minimum and the maximum election timeout.
     Fully,
-    /// Soon, after a start: a live leader is heard within a contact interval, and the pre-vote does no harm.
+    /// Use a short timeout, after startup. A live leader sends a heartbeat before it expires, and a pre-vote is
+    /// harmless.
     Soon,
-    /// Late: this node led, and its blocks did not get through; the others go first (P-6).
+    /// Use a long timeout, after stepping down because replication stalled, so that other nodes campaign first (P-6).
     Late,
 }
 
-/// The answers to one candidacy, or to the question about one.
+/// The votes received in one campaign or pre-vote.
 #[derive(Clone, Debug)]
 pub(super) struct Tally {
     pub(super) round: u64,
@@ -120,13 +123,13 @@ pub(super) struct Tally {
     pub(super) votes: BTreeMap<Slot, VoteSignature>,
 }
 
-/// What only a leader keeps.
+/// The state that only a leader has.
 #[derive(Clone, Debug)]
 pub(super) struct Leadership {
     pub(super) progress: BTreeMap<Slot, Progress>,
-    /// Whether the opening block of the term is in the chain.
+    /// Whether the term's opening block has been appended.
     pub(super) opened: bool,
-    /// Number of the latest round of contacts; every message to a follower carries it.
+    /// The read token: the number of the latest confirmation round. Every `Append` carries it.
     pub(super) token: u64,
     pub(super) reads: Reads,
     pub(super) transfer: Option<Transfer>,
@@ -138,7 +141,7 @@ pub(super) struct Leadership {
     pub(super) pace: Pace,
 }
 
-/// A leadership on its way to another node.
+/// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Transfer {
     pub(super) target: Slot,
@@ -146,10 +149,12 @@ pub(super) struct Transfer {
     pub(super) told: bool,
 }
 
-/// Takes the end of the chain back into memory.
+/// Loads the restored blocks into the in-memory log and applies their configurations.
 fn take_back<B: Block>(log: &mut Log<B>, membership: &mut Membership, blocks: Vec<B>) -> Result<(), Halt> {
     if !log::chained(log.base(), &blocks) {
-        return Err(Halt::Invariant("the restored blocks are a chain on the restored base"));
+        return Err(Halt::Invariant(
+            "the restored blocks must form a chain on the restored base",
+        ));
     }
     for block in blocks {
         membership.appended(&block);
@@ -159,7 +164,7 @@ fn take_back<B: Block>(log: &mut Log<B>, membership: &mut Membership, blocks: Ve
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// An engine that goes on from what was read back from the disk.
+    /// Creates an engine from the state that the host loaded from disk.
     pub fn new(settings: Settings, restored: Restored<B>, rules: R, now: Tick, entropy: &mut dyn Entropy) -> Self {
         let Restored {
             slot,
@@ -182,7 +187,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let mut broken = take_back(&mut log, &mut membership, blocks).err();
         let committed = rules.restored_commit(commit_hint, log.tip().height);
         let commit = log.id(committed).unwrap_or_else(|| {
-            broken.get_or_insert(Halt::Invariant("the commit hint lies within the restored blocks"));
+            broken.get_or_insert(Halt::Invariant("the commit hint must lie within the restored blocks"));
             base
         });
         membership.settled(commit.height, slot);
@@ -229,11 +234,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
         raft
     }
 
-    /// Appends to the chain in memory and stages the write.
+    /// Appends blocks to the in-memory log and stages their write.
     pub(super) fn append(&mut self, blocks: Vec<B>) {
         for block in &blocks {
             if !self.log.fits(block) {
-                return self.halt(Halt::Invariant("an appended block follows on the tip"));
+                return self.halt(Halt::Invariant("an appended block must extend the tip"));
             }
             self.membership.appended(block);
             self.log.append(block.clone());
@@ -242,10 +247,12 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.writes.stage_append(blocks, self.log.tip());
     }
 
-    /// Cuts the chain before `from`, in memory and in the write of this step (P5).
+    /// Removes the blocks at `from` and above, in memory and in this step's write (P5).
     pub(super) fn cut(&mut self, from: Height) {
         if from <= self.commit.height {
-            return self.halt(Halt::Invariant("nothing is cut at or below the commit height"));
+            return self.halt(Halt::Invariant(
+                "the log must not be truncated at or below the commit height",
+            ));
         }
         self.log.truncate(from);
         self.membership.truncated(from);
@@ -256,13 +263,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.effects.push(Output::Truncated { from });
     }
 
-    /// Everything up to `id`, a block of this chain, is committed.
+    /// Advances the commit height to `id`, which must be in the log.
     pub(super) fn commit_to(&mut self, id: BlockId) {
         if !self.rules.raises_commit(id.height, self.commit.height) {
             return;
         }
         if !self.log.contains(id) {
-            return self.halt(Halt::Invariant("a committed block is in the chain"));
+            return self.halt(Halt::Invariant("a committed block must be in the log"));
         }
         self.commit = id;
         if let Stage::Leader(lead) = &mut self.stage {
@@ -280,7 +287,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.log.trim(settled, self.settings.cache_bytes);
     }
 
-    /// Enters `term` or stays in it, as a follower of `leader` or of nobody yet.
+    /// Becomes a follower in `term`, which may be the current term. `leader` is `None` if no leader is known.
     pub(super) fn follow(&mut self, term: Term, leader: Option<Slot>) {
         let record = self.rules.step_down(self.vote, term);
         if record != self.vote {
@@ -296,16 +303,16 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.effects.push(Output::Role(RoleChange::Follower { term, leader }));
     }
 
-    /// Replaces the vote record; everything sent from now on waits for it (P1).
+    /// Replaces the vote record. Every later message waits until it is durable (P1).
     pub(super) fn set_vote(&mut self, record: VoteRecord) {
         if record.term < self.vote.term {
-            return self.halt(Halt::Invariant("the term never falls"));
+            return self.halt(Halt::Invariant("the term must never decrease"));
         }
         self.vote = record;
         self.writes.stage_vote(LogOperation::SetVote(record));
     }
 
-    /// Sends `message` where a session is up; it leaves once the vote record is durable (P1).
+    /// Outputs `message`, to be sent once the vote record is durable (P1). Drops it if the peer is not connected.
     pub(super) fn send(&mut self, to: Slot, class: Class, message: Message<B>) {
         self.send_after(to, class, message, None);
     }
@@ -330,8 +337,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.distrusted == Some((term, slot))
     }
 
-    /// What this node has promised once its present write is durable; nothing while it may have promised more. The
-    /// claim of a start is such a write: whoever has recovered acknowledges what it has without another one.
+    /// This node's promise once the current write is durable. Returns `None` while it is waiting or recovering, when it
+    /// may have promised more than its disk has. The write of the start number already carries it, because a recovered
+    /// node acknowledges its existing blocks without another write.
     pub(super) fn watermark(&self) -> Option<Promise> {
         let sound = matches!(self.participation, Participation::Claiming { .. } | Participation::Full);
         sound.then(|| Promise {
@@ -342,13 +350,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
         })
     }
 
-    /// A number for a question to the store.
+    /// Allocates the id for an `Output::Fetch`.
     pub(super) fn next_fetch(&mut self) -> FetchId {
         self.fetches = self.fetches.saturating_add(1);
         FetchId(self.fetches)
     }
 
-    /// Stops for good: an invariant is broken or the disk has failed (P9).
+    /// Halts the engine permanently at the end of this step, after a violated invariant or a failed write (P9).
     pub(super) fn halt(&mut self, halt: Halt) {
         self.broken.get_or_insert(halt);
     }

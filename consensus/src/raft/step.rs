@@ -1,7 +1,6 @@
-//! One input in, its consequences out: the dispatch, the clock, and the order of what leaves.
+//! The [`Engine`] implementation, which dispatches each input to its handler and orders the outputs.
 //!
-//! Invariants: the write of a step comes out before everything else; after `Halt` nothing comes out.
-//! Leaves every input to the file that is named after it.
+//! Invariants: a step outputs its write before anything else, and nothing is output after `Halt`.
 
 use std::collections::BTreeMap;
 
@@ -219,7 +218,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         self.trim();
     }
 
-    /// The host found the leader of this term to be wrong: it counts as failed until the term ends.
+    /// Treats the current leader as failed for the rest of the term, because it has misbehaved.
     pub(super) fn distrust(&mut self, leader: Slot) {
         if leader == self.slot || self.leader != Some(leader) {
             return;

@@ -1,7 +1,7 @@
-//! Handing leadership over: the leader waits until its target holds everything, then asks it to campaign at once.
+//! Leadership transfer. The leader waits until the target has caught up, then sends it `TimeoutNow`.
 //!
-//! Invariants: no block is taken while a transfer runs; a transfer that has not worked within the longest election
-//! timeout is given up and the leader goes on (V-12); an order of another term or from another node is void.
+//! The leader accepts no proposals during a transfer. It abandons the transfer and resumes after the maximum election
+//! timeout (V-12). A follower obeys `TimeoutNow` only from the leader of its current term.
 
 use quipu_crypto::id::{Height, Slot};
 
@@ -12,11 +12,11 @@ use crate::message::{Message, TimeoutNow};
 use crate::output::Class;
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// Hands over to `to`, or to the live voter that holds most. One at a time: begun anew at each request, a transfer
-    /// would have no end, and the leader takes no block meanwhile (V-12).
+    /// Starts a transfer to `to`, or to the most up-to-date voter that is responding. Does nothing if a transfer is
+    /// running: restarting it on every request could block proposals forever (V-12).
     pub(super) fn transfer(&mut self, to: Option<Slot>) {
         let Stage::Leader(lead) = &mut self.stage else { return };
-        // Who is wanted leads already.
+        // The requested target is already the leader.
         if to == Some(self.slot) {
             return;
         }
@@ -49,7 +49,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Gives a transfer up that has not worked in its time; the next ones try every other target first.
+    /// Abandons a transfer that has timed out. Later transfers try all other targets first.
     pub(super) fn expire_transfer(&mut self) {
         let Stage::Leader(lead) = &mut self.stage else { return };
         let (now, rules) = (self.now, &self.rules);
@@ -62,7 +62,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// Gives the order as soon as the target holds everything.
+    /// Sends `TimeoutNow` once the transfer's target has the whole log.
     pub(super) fn try_hand_over(&mut self) {
         let term = self.vote.term;
         let Stage::Leader(lead) = &mut self.stage else { return };
@@ -80,7 +80,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    /// The leader of this term asks this node to campaign now, without asking the others first.
+    /// Campaigns immediately, without a pre-vote, if the current leader requests it.
     pub(super) fn timeout_now(&mut self, from: Slot, order: &TimeoutNow) {
         let by_leader = self.leader == Some(from);
         let valid = self.rules.obeys_order(order.term, self.vote.term, by_leader) && order.target == self.slot;

@@ -1,8 +1,10 @@
 //! The voter's side of an election.
 //!
-//! Invariants: at most one grant a term, on disk before the answer leaves (P1, V-1, V-2); nobody is preferred to a live
-//! leader, save where that leader asked for it (V-10, V-12); a slot that showed a contradiction gets nothing (H-1).
-//! Leaves the candidate's side to `election`.
+//! Invariants:
+//! - A node votes for at most one candidate per term, and the vote is durable before the response is sent (P1, V-1,
+//!   V-2).
+//! - It refuses while it hears from a leader, unless that leader requested the election (V-10, V-12).
+//! - It refuses a peer that recently presented a conflicting block (H-1).
 
 use quipu_crypto::id::{BlockId, Slot, Term};
 
@@ -13,11 +15,11 @@ use crate::message::{Message, VoteAnswer, VoteRequest, VoteSignature};
 use crate::output::{Class, Evidence, Output, VoteRecord};
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    /// Would I vote for you? Answers, and changes nothing here.
+    /// Responds to a pre-vote without changing this node's term or vote.
     pub(super) fn pre_vote(&mut self, from: Slot, request: &VoteRequest) {
         self.see_off(from, request);
         let granted = self.would_grant(from, request) && !self.keeps_to_leader(from, request);
-        // A grant names the term asked for; a refusal the own one, so that an old node learns of it (V-7).
+        // A grant carries the requested term. A rejection carries the local term, so that a stale node learns it (V-7).
         let refusal = self.rules.refusal_names(self.vote.term, request.term);
         let term = if granted { request.term } else { refusal };
         self.send(
@@ -27,11 +29,11 @@ impl<B: Block, R: Rules> Raft<B, R> {
         );
     }
 
-    /// Vote for me.
+    /// Responds to a vote request, and records the vote if it is granted.
     pub(super) fn request_vote(&mut self, from: Slot, request: &VoteRequest) {
         self.remember_vote(from, request.term);
         if self.keeps_to_leader(from, request) || !self.takes_part() {
-            // The term stays as it is: a node that was cut off must not end a working leadership (V-10).
+            // Keep the term, so that a node that was partitioned cannot depose a working leader (V-10).
             return self.answer_vote(from, request, false);
         }
         let granted = self.would_grant(from, request);
@@ -68,7 +70,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
             && !self.rules.shuns(self.suspects.is_suspect(from, self.now))
     }
 
-    /// Whether a live leader goes before this request. A deposed leader that this node still believes in may ask (V-8).
+    /// Whether leader stickiness rejects this request. It does not apply to a request from the presumed leader itself,
+    /// which has stepped down (V-8).
     fn keeps_to_leader(&self, from: Slot, request: &VoteRequest) -> bool {
         let silence = match (&self.stage, self.leader) {
             (Stage::Leader(_), _) => 0,
@@ -79,8 +82,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
             .keeps_to_leader(silence, self.settings.election_min_ms, request.transfer)
     }
 
-    /// Where `shown` and the block held there are two where one can be, that is kept once, and their bearer gets no
-    /// vote for a while (H-1).
+    /// If `shown` conflicts with a local block of the same height and term, reports the evidence once and denies votes
+    /// to the peer `by` for a while (H-1).
     pub(super) fn contradiction(&mut self, by: Slot, shown: BlockId) {
         let Some(held) = self.log.id(shown.height) else { return };
         if held.term != shown.term || held.hash == shown.hash {
