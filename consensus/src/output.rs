@@ -190,7 +190,7 @@ pub struct Evidence {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Halt {
     /// A log write failed, so the state of the disk is unknown.
-    #[error("a log write failed, so the state of the disk is unknown")]
+    #[error("a write of the log failed; what is durable is unknown")]
     WriteFailed,
     /// The host reported a write out of order, or one that was never requested.
     #[error("completion of write {got} was reported, but write {expected} was expected")]

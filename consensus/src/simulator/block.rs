@@ -1,6 +1,4 @@
-//! Keeps the block of the simulator: what an engine must know, and a payload number in place of a content.
-//!
-//! Invariant: the hash covers every other field.
+//! The simulator's block type, which has a request number in place of transactions. Its hash covers all other fields.
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{BlockId, Height, Term};
@@ -10,17 +8,17 @@ use crate::block::{Block, Configuration};
 /// A block without a body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SimulatedBlock {
-    /// Height, term, hash.
+    /// The block's height, term and hash.
     pub id: BlockId,
-    /// Hash of the parent.
+    /// The hash of the parent block.
     pub previous: Hash,
-    /// Whether it opens its term.
+    /// Whether this is the opening block of its term.
     pub opening: bool,
-    /// Its size.
+    /// The nominal size in bytes.
     pub size: u64,
-    /// What a client wrote; zero for nothing.
+    /// The number of the client request in this block, or zero for none.
     pub payload: u64,
-    /// For a membership block.
+    /// The new configuration, if this is a membership block.
     pub configuration: Option<Configuration>,
 }
 
@@ -57,7 +55,7 @@ impl SimulatedBlock {
         )
     }
 
-    /// Whether its id is that of its content.
+    /// Whether the block's hash matches its contents.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         let (height, term) = (self.id.height, self.id.term);

@@ -1,7 +1,7 @@
-//! Keeps a host's part in changes of membership: what the operator wants, and the signatures that end a joint one.
+//! Commit certificates and membership changes in the simulated host.
 //!
-//! Invariant: a joint membership ends only under a certificate: a quorum of both majorities signed, in one view, the
-//! joint block or one that stands on it. Who signs tells everybody, so whoever leads next need not ask again.
+//! A joint configuration ends only once it is certified: a majority of both voter sets has signed the joint block or a
+//! descendant, all in one term. Voters broadcast their signatures, so a new leader need not request them again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,38 +13,38 @@ use crate::engine::{Change, Proposal};
 use crate::input::PersistSeq;
 use crate::quorum;
 
-/// How many different statements a host keeps: the latest.
+/// The number of distinct signed statements that a host keeps. The oldest are dropped.
 const MOST_KEPT: usize = 16;
 
-/// What a voter signs: that it has stored a block durably.
+/// The content of a commit signature: the voter has stored this block durably.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Statement {
-    /// The term in which it accepted the block.
+    /// The term in which the voter accepted the block.
     pub view: Term,
-    /// The block.
+    /// The signed block.
     pub block: BlockId,
-    /// Height of the membership block in force there.
+    /// The height of the membership block in effect at that block.
     pub membership: Height,
 }
 
-/// What a host keeps for the next change of membership.
+/// The signatures that a host has collected, and the membership change that it was asked to make.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Certificates {
     wanted: Option<Configuration>,
     signed: BTreeMap<Statement, BTreeSet<Slot>>,
-    /// Own statements whose write is not done.
+    /// This node's own signatures whose writes are not complete yet.
     own: Vec<(PersistSeq, Statement)>,
-    /// The greatest height of which it has told that there is a certificate.
+    /// The highest certified height that has been reported to the engine.
     told: Height,
 }
 
 impl Certificates {
-    /// The operator wants these voters and learners.
+    /// Records a request to change the membership to `next`.
     pub(super) fn want(&mut self, next: Configuration) {
         self.wanted = Some(next);
     }
 
-    /// The node signs; its own signature counts once `after` is done.
+    /// Adds this node's own signature, which counts once the write `after` is complete.
     pub(super) fn sign(&mut self, own: Slot, after: Option<PersistSeq>, statement: Statement) {
         match after {
             Some(seq) => self.own.push((seq, statement)),
@@ -52,14 +52,14 @@ impl Certificates {
         }
     }
 
-    /// A write is done.
+    /// Counts the local signatures that were waiting for writes up to `seq`.
     pub(super) fn written(&mut self, own: Slot, seq: PersistSeq) {
         for (after, statement) in std::mem::take(&mut self.own) {
             self.sign(own, Some(after).filter(|after| *after > seq), statement);
         }
     }
 
-    /// A signature came in.
+    /// Records a signature by `from`.
     pub(super) fn gather(&mut self, from: Slot, statement: Statement) {
         self.signed.entry(statement).or_default().insert(from);
         while self.signed.len() > MOST_KEPT {
@@ -67,7 +67,8 @@ impl Certificates {
         }
     }
 
-    /// The height of the latest certificate, where that is news; `founders` are in force where no block says otherwise.
+    /// Returns the highest certified height, if it has advanced since the last call. `founders` is the genesis
+    /// configuration.
     pub(super) fn news(&mut self, disk: &EngineDisk, founders: &Configuration) -> Option<Height> {
         let later = self
             .signed
@@ -82,7 +83,7 @@ impl Certificates {
         Some(height)
     }
 
-    /// The membership block that belongs at `place` now, if any; `founders` are in force where no block says otherwise.
+    /// The configuration to propose at `place`, if a membership block is due. `founders` is the genesis configuration.
     pub(super) fn next(
         &mut self,
         place: &Proposal,
@@ -109,7 +110,7 @@ impl Certificates {
     }
 }
 
-/// Whether a quorum of `members` has signed a block of this chain in its own term.
+/// Whether `signers` are a quorum of `members`, and signed a block of the local log in that block's own term.
 fn suffices(statement: &Statement, signers: &BTreeSet<Slot>, members: &Configuration, disk: &EngineDisk) -> bool {
     let block = statement.block;
     let stands = disk.links.get(place(block.height)).is_some_and(|link| link.id == block);

@@ -1,13 +1,11 @@
-//! Keeps the clock of a node: it runs at its own speed and may jump ahead, never back.
-//!
-//! Invariant: what it shows never falls.
+//! A simulated monotonic clock, which can drift and jump forward but never goes back.
 
 use crate::input::Tick;
 
 /// The clock of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Clock {
-    /// It showed `shown` at `since` of the true time, and has run at `rate` of a thousand from then on.
+    /// The simulation time at which the clock read `shown`. Since then it has run at `rate` thousandths of real speed.
     since: u64,
     shown: u64,
     rate: u64,
@@ -24,13 +22,13 @@ impl Default for Clock {
 }
 
 impl Clock {
-    /// What it shows at `now` of the true time.
+    /// The clock's reading at simulation time `now`.
     pub(super) fn read(&self, now: u64) -> Tick {
         let passed = now.saturating_sub(self.since).saturating_mul(self.rate);
         Tick(self.shown.saturating_add(passed.checked_div(1000).unwrap_or(0)))
     }
 
-    /// It runs at `rate` of a thousand from now on.
+    /// Sets the clock's speed from `now` on, in thousandths of real speed.
     pub(super) fn run_at(&mut self, now: u64, rate: u64) {
         *self = Self {
             since: now,
@@ -39,7 +37,7 @@ impl Clock {
         };
     }
 
-    /// It jumps ahead.
+    /// Moves the clock forward by `ms`.
     pub(super) fn jump(&mut self, ms: u64) {
         self.shown = self.shown.saturating_add(ms);
     }

@@ -1,7 +1,6 @@
-//! Keeps what the runs have met: every fault by the role of the node that it struck, and rare situations.
+//! Coverage statistics: how often each fault hit a node in each role, and how often rare situations occurred.
 //!
-//! Invariant: a fault counts when it strikes, not when it is drawn.
-//! Leaves the strikes to `strike`, the observation of nodes to the world.
+//! A fault counts when it takes effect, not when it is scheduled.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +8,7 @@ use std::fmt;
 use super::faults::Fault;
 use crate::engine::Role;
 
-/// The roles of a node in the columns of the table; the last one is a node without a process.
+/// The columns of the coverage table. The last is for a node that is down.
 const ROLES: [(Option<Role>, &str); 8] = [
     (Some(Role::Waiting), "waiting"),
     (Some(Role::Recovering), "recovering"),
@@ -21,59 +20,59 @@ const ROLES: [(Option<Role>, &str); 8] = [
     (None, "down"),
 ];
 
-/// The place of a role in the list of all.
+/// The index of `role` in `ROLES`.
 pub(super) fn role_number(role: Role) -> u64 {
     let place = ROLES.iter().position(|(other, _)| *other == Some(role));
     place.and_then(|place| u64::try_from(place).ok()).unwrap_or_default()
 }
 
-/// A situation that only some runs meet, and that a test of the protocol must have met.
+/// A situation that only some runs reach, and that the test suite must cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sight {
-    /// A node cut blocks that it had.
+    /// A node truncated its log.
     Truncation,
-    /// Blocks of an older term became final through one of the leader's own (figure 8 of the Raft paper).
+    /// Blocks of an earlier term were committed through a block of the leader's term (figure 8 of the Raft paper).
     OlderTermCommitted,
-    /// A node found that it had forgotten something.
+    /// A node detected lost writes and began to recover.
     RecoveryEntered,
-    /// And it caught up with it.
+    /// A node finished recovering from lost writes.
     RecoveryLeft,
-    /// Another node led after the operator had asked for that.
+    /// Another node became leader after a transfer was requested.
     Transferred,
-    /// A leader read old blocks from its store for one who was behind.
+    /// An engine loaded old blocks from its store for a peer.
     Fetched,
-    /// A damaged block was found.
+    /// A corrupt block was detected.
     DamageFound,
-    /// A damaged block was replaced by what a peer had.
+    /// A corrupt block was rewritten with an intact copy.
     Repaired,
-    /// Two blocks of one height and term.
+    /// A node saw two different blocks with the same height and term.
     Evidence,
     /// A read was confirmed.
     ReadConfirmed,
-    /// A read could not be confirmed any more.
+    /// A read failed because the node was not, or no longer, the leader.
     ReadLost,
     /// A write was acknowledged.
     Acknowledged,
-    /// A leader lost its leadership without dying.
+    /// A leader stepped down without crashing.
     Deposed,
     /// An election ended without a leader.
     SplitVote,
-    /// A block larger than a window was committed.
+    /// A block larger than the send window was committed.
     LargeBlock,
-    /// A quorum's signatures for one block came together.
+    /// A quorum signed a block.
     Certified,
-    /// A leader proposed other members.
+    /// A leader proposed a joint membership block.
     ChangeBegun,
-    /// A joint membership ended, under a certificate.
+    /// A leader proposed the final block after the joint block was certified.
     ChangeEnded,
-    /// A node learned that it is no member any more.
+    /// A node learned that it had been removed.
     Left,
-    /// A leader removed itself, and handed over.
+    /// A leader removed itself and stepped down.
     LeaderLeft,
 }
 
 impl Sight {
-    /// All of them.
+    /// Every coverage mark.
     pub const ALL: &[Self] = &[
         Self::Truncation,
         Self::OlderTermCommitted,
@@ -123,7 +122,7 @@ impl Sight {
     }
 }
 
-/// What the runs have met.
+/// The faults and situations that one or more runs have covered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
     struck: BTreeMap<Fault, [u64; 8]>,
@@ -131,7 +130,7 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    /// A fault strikes a node of that role, or one that is down.
+    /// Counts a fault that hit a node in `role`, or a node that was down if `None`.
     pub fn strike(&mut self, fault: Fault, role: Option<Role>) {
         let counts = self.struck.entry(fault).or_default();
         let place = ROLES.iter().position(|(other, _)| *other == role);
@@ -140,13 +139,13 @@ impl Coverage {
         }
     }
 
-    /// Something rare was seen.
+    /// Counts one occurrence of a situation.
     pub fn see(&mut self, sight: Sight) {
         let count = self.sights.entry(sight).or_default();
         *count = count.saturating_add(1);
     }
 
-    /// Adds what another run has met.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         for (fault, counts) in &other.struck {
             let own = self.struck.entry(*fault).or_default();
@@ -160,13 +159,14 @@ impl Coverage {
         }
     }
 
-    /// How often that was seen.
+    /// How often the situation occurred.
     #[must_use]
     pub fn seen(&self, sight: Sight) -> u64 {
         self.sights.get(&sight).copied().unwrap_or_default()
     }
 
-    /// What can occur and did not: every fault in every role of its node, every sight.
+    /// Lists the coverage gaps: every possible pair of fault and role that never occurred, and every situation that
+    /// never occurred except `impossible_sights`.
     #[must_use]
     pub fn missing(&self, impossible_sights: &[Sight]) -> Vec<String> {
         let mut missing = Vec::new();
@@ -182,7 +182,7 @@ impl Coverage {
         missing
     }
 
-    /// The same for few runs: faults that can occur and struck nobody, whatever the role, and every sight.
+    /// Like [`Self::missing`], but ignores roles. Suitable for a small number of runs.
     #[must_use]
     pub fn absent(&self, impossible_faults: &[Fault], impossible_sights: &[Sight]) -> Vec<&'static str> {
         let strikes = |fault: &Fault| {
@@ -206,14 +206,14 @@ impl Coverage {
     }
 }
 
-/// Whether a fault can strike a node of that role.
+/// Whether full coverage requires `fault` to hit a node in `role`. `None` is a node that is down.
 #[must_use]
 pub const fn can_strike(fault: Fault, role: Option<Role>) -> bool {
     match (fault, role) {
-        // The operator asks leaders. Who left is struck like everybody else, but that is not demanded.
+        // Only leaders receive membership changes. Faults also hit retired nodes, but coverage does not require it.
         (Fault::Change, role) => matches!(role, Some(Role::Leader)),
         (_, Some(Role::Retired)) => false,
-        // These strike what a process does; without one there is nothing to strike.
+        // These faults need a running process.
         (
             Fault::Loss
             | Fault::Duplicate

@@ -1,8 +1,8 @@
-//! Keeps the way of an event into a process, and of its effects out: writes to the disk, messages through the gate.
+//! Delivery of events to a simulated process, and execution of its effects: disk writes, and messages that wait for
+//! them.
 //!
-//! Invariant: an effect is performed in the turn of its event, in order, and none after the process has died in it;
-//! every step ends with the checks.
-//! Leaves time to `world`.
+//! The effects of an event are executed immediately and in order. Any that remain when the process crashes are dropped.
+//! The invariants are checked after every step.
 
 use quipu_crypto::id::Slot;
 
@@ -15,14 +15,14 @@ use super::world::{Chore, Happening, Node, World, view};
 use crate::engine::{Role, Status};
 use crate::input::{Entropy, PersistSeq, SessionId};
 
-/// How many old messages a replay draws from.
+/// How many old messages are kept for replay faults.
 const ARCHIVE: usize = 64;
 
-/// More than this waits in no sound process (L4): its limits are far below it in every network that is simulated.
+/// The backlog that violates L4. A correct process stays far below it in every simulated configuration.
 const MOST_WAITING: u64 = 5_000;
 
 impl<P: Participant> World<P> {
-    /// Delivers an event, later where the process is paused.
+    /// Delivers an event, or postpones it if the process is paused.
     pub(super) fn event(&mut self, slot: Slot, life: Option<u64>, event: Event<P::Message>) {
         let Some(node) = self.nodes.get_mut(&slot) else { return };
         if life.is_some_and(|life| life != node.life) || node.process.is_none() {
@@ -36,7 +36,7 @@ impl<P: Participant> World<P> {
             return;
         }
         let now = node.clock.read(self.now);
-        // Whatever was told while the process stood still: it sees the disk as it is now.
+        // The event may have been postponed by a pause, so report the disk's current state.
         let event = match event {
             Event::DiskFull(_) => Event::DiskFull(node.full_until > self.now),
             other => other,
@@ -79,13 +79,13 @@ impl<P: Participant> World<P> {
         }
     }
 
-    /// Counts what a step has made of a node.
+    /// Checks the backlog and any recovery after a step, and counts role changes for coverage.
     fn observe(&mut self, slot: Slot, before: Option<&Status>) {
         let Some(status) = self.nodes.get(&slot).and_then(|node| node.status.as_ref()) else {
             return;
         };
         if self.tally.backlog > MOST_WAITING {
-            let detail = format!("{slot}: {} things wait in its memory", self.tally.backlog);
+            let detail = format!("{slot}: {} items are queued in memory", self.tally.backlog);
             self.failed.get_or_insert(Violation {
                 invariant: "L4",
                 detail,
@@ -93,7 +93,7 @@ impl<P: Participant> World<P> {
         }
         let forgot = self.nodes.get(&slot).is_some_and(|node| node.hit);
         if P::RECOVERS_ONLY_IF_IT_FORGOT && status.role == Role::Recovering && !forgot {
-            let detail = format!("{slot} recovers, and its disk has kept every word");
+            let detail = format!("{slot} is recovering, although its disk lost no synced writes");
             let invariant = "D-10";
             self.failed.get_or_insert(Violation { invariant, detail });
         }
@@ -198,7 +198,7 @@ impl<P: Participant> World<P> {
         Ok(())
     }
 
-    /// Starts a disk that is idle and has something to do.
+    /// Starts the next batch of writes if the disk is idle.
     fn drain(&mut self, slot: Slot) {
         let mut wait = self.random.below(self.faults.sync_ms.saturating_add(1));
         let Some(node) = self.nodes.get_mut(&slot) else { return };
@@ -244,7 +244,7 @@ impl<P: Participant> World<P> {
         }
     }
 
-    /// A message leaves a process.
+    /// Checks an outgoing message and passes it to the network.
     fn leave(&mut self, slot: Slot, to: Slot, session: SessionId, message: &P::Message) -> Verdict {
         if self.nodes.get(&slot).is_some_and(|node| node.mute) {
             return Ok(());
@@ -265,7 +265,7 @@ impl<P: Participant> World<P> {
         Ok(())
     }
 
-    /// Keeps a message for later, and now and then delivers one that was kept.
+    /// Archives a message, and occasionally redelivers an archived one.
     fn replay(&mut self, slot: Slot, to: Slot, session: SessionId, message: &P::Message) {
         let rate = self.faults.amount(Fault::Replay);
         if rate == 0 {

@@ -1,8 +1,7 @@
-//! Keeps a simulated disk: writes become durable later, in order, and a crash loses what was not synced.
+//! A simulated disk. Writes complete asynchronously and in order, and a crash can lose those that were not synced.
 //!
-//! Invariants: a write is applied whole or not at all; what a sync has reported survives a crash; of what was not
-//! synced a prefix survives it, drawn by chance. Only [`Disk::strike`] and [`Disk::replace`] break a sync's word.
-//! Leaves when a write completes to the world.
+//! Writes are atomic. Synced writes survive a crash, and so does a random prefix of the unsynced ones. Only
+//! [`SimDisk::corrupt`] and [`SimDisk::replace`] can lose synced data.
 
 use std::collections::VecDeque;
 
@@ -13,15 +12,15 @@ use crate::input::{Entropy, PersistSeq};
 
 /// The disk of one node.
 pub struct Disk<P: Participant> {
-    /// What survives a crash for sure.
+    /// The contents that are certain to survive a crash.
     pub durable: P::Image,
-    /// What the process sees: every write that it asked for.
+    /// The contents as the process reads them, including all submitted writes.
     pub view: P::Image,
-    /// Done and reported, but not synced.
+    /// Writes that have completed but are not synced.
     cached: Vec<P::Write>,
-    /// Asked for.
+    /// Writes that have been submitted but have not completed.
     queue: VecDeque<(PersistSeq, P::Write, bool)>,
-    /// How many of them are on their way.
+    /// How many of the queued writes are in the running batch.
     draining: usize,
 }
 
@@ -37,14 +36,14 @@ impl<P: Participant> Disk<P> {
         }
     }
 
-    /// A write was asked for.
+    /// Queues a write, which is visible to the process immediately.
     pub fn ask(&mut self, seq: PersistSeq, write: P::Write, sync: bool) {
         P::apply(&mut self.view, &write);
         self.queue.push_back((seq, write, sync));
     }
 
-    /// Begins the next drain of the queue: everything asked for so far is written, and synced at most once (group
-    /// commit). `None` while one runs or where there is nothing; otherwise whether it syncs.
+    /// Starts a batch of all queued writes, with at most one fsync (group commit), and returns whether it syncs.
+    /// Returns `None` if a batch is running or the queue is empty.
     pub fn begin(&mut self) -> Option<bool> {
         if self.draining > 0 || self.queue.is_empty() {
             return None;
@@ -53,7 +52,7 @@ impl<P: Participant> Disk<P> {
         Some(self.queue.iter().any(|(_, _, sync)| *sync))
     }
 
-    /// The drain is done: the number of its last write.
+    /// Completes the running batch and returns the number of its last write.
     pub fn complete(&mut self) -> Option<PersistSeq> {
         let drained: Vec<_> = self.queue.drain(..self.draining).collect();
         self.draining = 0;
@@ -73,20 +72,20 @@ impl<P: Participant> Disk<P> {
         self.queue.front().map(|(seq, _, _)| *seq)
     }
 
-    /// How many writes wait.
+    /// The number of queued writes.
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.queue.len()
     }
 
-    /// Whether nothing is on its way: what is durable is all there is.
+    /// Whether all submitted writes are durable.
     #[must_use]
     pub fn is_still(&self) -> bool {
         self.cached.is_empty() && self.queue.is_empty()
     }
 
-    /// The power fails: nothing of what was on its way has reached the disk in `all_lost` of a thousand cases, a prefix
-    /// of it otherwise. Answers what was lost.
+    /// Simulates a power failure. With a probability of `all_lost` per thousand, all unsynced writes are lost.
+    /// Otherwise a random prefix survives. Returns the fault that occurred if any write was lost.
     pub fn crash(&mut self, all_lost: u64, random: &mut Random) -> Option<Fault> {
         let mut on_the_way: Vec<P::Write> = std::mem::take(&mut self.cached);
         on_the_way.extend(self.queue.drain(..).map(|(_, write, _)| write));
@@ -110,8 +109,7 @@ impl<P: Participant> Disk<P> {
         }
     }
 
-    /// The disk does what no write asked for, where nothing is on its way; answers whether there was something to
-    /// strike.
+    /// Modifies the durable contents, provided that all writes are durable. Returns whether anything was changed.
     pub fn strike(&mut self, strike: impl FnOnce(&mut P::Image) -> bool) -> bool {
         let struck = self.is_still() && strike(&mut self.durable);
         if struck {
@@ -120,13 +118,13 @@ impl<P: Participant> Disk<P> {
         struck
     }
 
-    /// What was wrong for a time is well again, whatever is on its way.
+    /// Undoes a transient fault, even if writes are in flight.
     pub fn mend(&mut self, mend: impl Fn(&mut P::Image)) {
         mend(&mut self.durable);
         mend(&mut self.view);
     }
 
-    /// Another disk is in its place.
+    /// Replaces the disk's contents with `image`, and drops all pending writes.
     pub fn replace(&mut self, image: P::Image) {
         *self = Self::new(image);
     }

@@ -1,7 +1,6 @@
-//! Keeps the disk of an engine's host: the chain, what belongs at each height, and what is noted beside it.
+//! The contents of a simulated host's disk: blocks, their headers and the engine's other records.
 //!
-//! Invariant: a block is read only where it is the one that belongs there, and sound.
-//! Leaves when a write is durable to `disk`.
+//! A read returns a block only if it matches the header at that height and its own hash.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +13,7 @@ use crate::input::{FetchId, Input};
 use crate::message::Promise;
 use crate::output::{LogOperation, VoteRecord};
 
-/// A question of the engine for blocks of the store.
+/// A request from the engine to load blocks from the store.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Load {
     pub(super) fetch: FetchId,
@@ -23,18 +22,18 @@ pub(super) struct Load {
     pub(super) max_bytes: u64,
 }
 
-/// The disk of an engine's host.
+/// The contents of an `EngineHost`'s disk.
 #[derive(Clone, Debug)]
 pub struct EngineDisk {
-    /// The last start that was claimed.
+    /// The last recorded start number.
     pub(super) starts: u64,
     pub(super) recovering: Option<BlockId>,
     pub(super) vote: VoteRecord,
-    /// Contents, which a disk may damage.
+    /// The block contents, which faults may corrupt.
     pub(super) blocks: Vec<SimulatedBlock>,
-    /// Where it cannot be read at present.
+    /// The height that currently fails to read, if any.
     unreadable: Option<Height>,
-    /// What the header records say: which block belongs at each height.
+    /// The header records, which identify the correct block at each height.
     pub(super) links: Vec<Link>,
     pub(super) hint: Height,
     pub(super) promises: BTreeMap<Slot, Promise>,
@@ -43,7 +42,7 @@ pub struct EngineDisk {
 }
 
 impl EngineDisk {
-    /// One that has block 0 and nothing else.
+    /// A new disk that has only block 0.
     pub(super) fn blank() -> Self {
         let genesis = SimulatedBlock::genesis();
         Self {
@@ -60,7 +59,7 @@ impl EngineDisk {
         }
     }
 
-    /// Does what the engine asked for.
+    /// Applies the operations of one write.
     pub(super) fn write(&mut self, write: &[LogOperation<SimulatedBlock>]) {
         for operation in write {
             match operation {
@@ -79,7 +78,7 @@ impl EngineDisk {
                 LogOperation::Recover(lacking) => self.recovering = *lacking,
                 LogOperation::Signed { view, block } => self.signed = Some((*view, *block)),
                 LogOperation::Restore(block) => {
-                    // What is written anew stands elsewhere.
+                    // A rewritten block goes to a different location on the disk.
                     self.unreadable = self.unreadable.filter(|at| *at != block.id.height);
                     if let Some(stored) = self.blocks.get_mut(place(block.id.height)) {
                         *stored = block.clone();
@@ -89,7 +88,7 @@ impl EngineDisk {
         }
     }
 
-    /// Does what nobody asked for; whether there was something to damage.
+    /// Applies a disk fault at height `at`, and returns whether it had any effect.
     pub(super) fn damage(&mut self, damage: Damage, at: Height) -> bool {
         match damage {
             Damage::Readable => return self.unreadable.take().is_some(),
@@ -125,14 +124,14 @@ impl EngineDisk {
         true
     }
 
-    /// The block at a height, if it is the one that belongs there.
+    /// The block at `height`, or `None` if it is missing, corrupt or unreadable.
     pub(super) fn read(&self, height: Height) -> Option<&SimulatedBlock> {
         let link = self.links.get(place(height))?;
         let block = self.blocks.get(place(height))?;
         (block.id == link.id && block.is_sound() && self.unreadable != Some(height)).then_some(block)
     }
 
-    /// What the membership block at a height says.
+    /// The configuration of the block at `height`, if that is a membership block.
     pub(super) fn configuration(&self, height: Height) -> Option<&Configuration> {
         self.links.get(place(height))?.configuration.as_ref()
     }
@@ -141,8 +140,8 @@ impl EngineDisk {
         self.links.last().map_or(Height::ZERO, |link| link.id.height)
     }
 
-    /// Ends the chain below a block that cannot be read, and writes down that what stood there is missed: it was
-    /// durable once, and what is noted beside the log may be older (D-4).
+    /// Truncates an unreadable tail from `from` on, and records the old tip as the target of a recovery. Those blocks
+    /// were durable, and the watermark may be too old to reveal their loss (D-4).
     pub(super) fn end_below(&mut self, from: Height) {
         let lost = self.links.last().map(|link| link.id).filter(|id| id.height >= from);
         let lacking = self.recovering.into_iter().chain(lost);
@@ -160,7 +159,7 @@ impl EngineDisk {
         self.hint = self.hint.min(self.tip());
     }
 
-    /// Reads blocks for the engine, and tells it where one is damaged.
+    /// Loads blocks for the engine. Stops at the first corrupt block and reports it.
     pub(super) fn answer(&self, load: Load, inputs: &mut Vec<Input<SimulatedBlock>>) {
         let below = load.first.previous().and_then(|height| self.links.get(place(height)));
         let mut blocks: Vec<SimulatedBlock> = Vec::new();
@@ -185,7 +184,7 @@ impl EngineDisk {
         });
     }
 
-    /// The report of a block that cannot be read.
+    /// The input that reports the block at `height` as corrupt.
     pub(super) fn damaged(&self, height: Height) -> Option<Input<SimulatedBlock>> {
         let link = self.links.get(place(height))?;
         Some(Input::Damaged {
@@ -204,7 +203,7 @@ fn link(block: &SimulatedBlock) -> Link {
     }
 }
 
-/// The place of a height in a list that begins with block 0.
+/// The index of `height` in a list that starts with block 0.
 pub(super) fn place(height: Height) -> usize {
     usize::try_from(height.get()).unwrap_or(usize::MAX)
 }

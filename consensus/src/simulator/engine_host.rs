@@ -1,7 +1,8 @@
-//! The shortest complete host of an engine, and so the example of one: it proposes, loads, executes and scrubs.
+//! A minimal but complete host for the engine, which also serves as an example. It proposes, loads, executes and scrubs
+//! blocks.
 //!
-//! Invariant: it does what the crate's documentation asks of a host, in that order, and nothing cleverer.
-//! Leaves gates, sessions and syncs to the world around it.
+//! It does exactly what the crate documentation requires of a host. The simulator around it provides the sessions and
+//! the fsyncs, and holds each message until its write is durable.
 
 use std::collections::BTreeMap;
 
@@ -22,52 +23,52 @@ use crate::message::{Message, Report};
 use crate::output::{Halt, LogOperation, Output, VoteRecord};
 use crate::raft::{Raft, Rules};
 
-/// A process that is only an engine and its host.
+/// A simulated process that consists of an engine and a minimal host.
 #[derive(Clone, Debug)]
 pub struct EngineHost<R> {
     engine: Raft<SimulatedBlock, R>,
-    /// Client requests that no proposal has taken yet.
+    /// Client requests that have not been proposed yet.
     waiting: Vec<u64>,
-    /// Requests that this node proposed, by the block they are in.
+    /// The requests that this node has proposed, by block height.
     proposed: BTreeMap<Height, (BlockId, u64)>,
-    /// Blocks larger than this do not fit into a window.
+    /// The send window in bytes, used to count oversized blocks for coverage.
     window_bytes: u64,
     large_one_of: u64,
     committed: Height,
     executed: Height,
-    /// What executing the last of them came to.
+    /// The state digest at the executed height.
     state: Hash,
     loads: Vec<Load>,
     duties: Duties,
     certificates: Certificates,
-    /// Whom it can reach.
+    /// The latest session with each peer.
     sessions: BTreeMap<Slot, SessionId>,
-    /// In force from block 0 on.
+    /// The genesis configuration.
     founders: Configuration,
-    /// The next height that the scrubber looks at.
+    /// The height that the scrubber checked last.
     scrub: Height,
     halted: bool,
 }
 
-/// Everything that a network's hosts share.
+/// The configuration that all hosts of a simulated cluster share.
 #[derive(Clone, Debug)]
 pub struct EngineSetup<R> {
-    /// Of every engine.
+    /// The timeouts and limits of every engine.
     pub settings: Settings,
-    /// Of every engine.
+    /// The rules of every engine: the production rules or a mutant.
     pub rules: R,
-    /// In force from block 0 on.
+    /// The genesis configuration.
     pub configuration: Configuration,
-    /// One block of so many may be larger than a window; zero for none.
+    /// One in this many blocks may be larger than the send window. Zero disables large blocks.
     pub large_one_of: u64,
 }
 
-/// What hosts say to each other.
+/// A message between simulated hosts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostMessage {
-    /// For the engine.
+    /// A message for the receiver's engine.
     Engine(Message<SimulatedBlock>),
-    /// The sender has signed this.
+    /// The sender's commit signature.
     Signed(Statement),
 }
 
@@ -110,7 +111,7 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
             blocks.push(block.clone());
             height = height.next();
         }
-        // What cannot be read above what is committed is cut, and missed, whatever the watermark says.
+        // An unreadable block above the commit hint is truncated and treated as lost, regardless of the watermark.
         disk.end_below(height);
         let mut terms = Vec::new();
         for id in disk.links.iter().map(|link| link.id) {
@@ -257,7 +258,7 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
 }
 
 impl<R: Rules + Clone> EngineHost<R> {
-    /// The first block that its engine keeps in memory.
+    /// The height of the first block in the engine's memory.
     #[must_use]
     pub fn first_kept(&self) -> Option<Height> {
         let heights = (1..=self.engine.status().tip.height.get()).map(Height);
@@ -270,7 +271,7 @@ impl<R: Rules + Clone> EngineHost<R> {
         &disk.blocks
     }
 
-    /// What concerns the host alone.
+    /// Handles the part of an event that concerns the host and not the engine.
     fn note(&mut self, event: &Event<HostMessage>) {
         let own = self.engine.status().slot;
         match event {
@@ -360,7 +361,7 @@ impl<R: Rules + Clone> EngineHost<R> {
         }
     }
 
-    /// Tells everybody, itself included.
+    /// Sends a commit signature to all peers, and counts it locally.
     fn sign(&mut self, statement: Statement, after: Option<PersistSeq>, effects: &mut Effects) {
         let message = HostMessage::Signed(statement);
         effects.extend(self.sessions.iter().map(|(to, session)| Effect::Send {
@@ -376,13 +377,14 @@ impl<R: Rules + Clone> EngineHost<R> {
         effects.push(Effect::Commit(upto));
         self.committed = self.committed.max(upto.height);
         while let Some(entry) = self.proposed.first_entry().filter(|entry| *entry.key() <= upto.height) {
-            // What was cut is not among them any more (`Output::Truncated`).
+            // Truncated proposals have already been removed (`Output::Truncated`).
             let (id, request) = entry.remove();
             effects.push(Effect::Acknowledge(request, id));
         }
     }
 
-    /// Executes what is committed and durable here, and reports it; waits at a block that cannot be read.
+    /// Executes the blocks that are committed and locally durable, and reports the new height. Stops at an unreadable
+    /// block.
     fn execute(&mut self, now: Tick, entropy: &mut dyn Entropy, disk: &EngineDisk, effects: &mut Effects) {
         let upto = self.committed.min(self.engine.status().durable.height);
         let before = self.executed;
@@ -415,7 +417,7 @@ impl<R: Rules + Clone> EngineHost<R> {
         }
     }
 
-    /// Looks at one stored block a tick, so that damage is found before a reader finds it.
+    /// Checks one stored block per tick, to find corruption before a reader does.
     fn scrub(&mut self, disk: &EngineDisk, inputs: &mut Vec<Input<SimulatedBlock>>) {
         self.scrub = if self.scrub < disk.tip() {
             self.scrub.next()
@@ -427,11 +429,11 @@ impl<R: Rules + Clone> EngineHost<R> {
         }
     }
 
-    /// Cuts blocks for what waits: the opening block first, then a change of membership, then a request each.
+    /// Proposes blocks: the opening block first, then any membership change, then one block per client request.
     fn propose(&mut self, now: Tick, entropy: &mut dyn Entropy, disk: &EngineDisk, effects: &mut Effects) {
         while let Some(place) = self.engine.proposal() {
             self.duties.asked(&place);
-            // Clients of the peers wait for what an opening block commits, and for every other request.
+            // Pretend that the peers' clients wait for each opening block and for every second request.
             let mut awaited = place.opening;
             let block = if place.opening {
                 SimulatedBlock::opening(place.parent, place.term)
@@ -446,7 +448,7 @@ impl<R: Rules + Clone> EngineHost<R> {
             } else {
                 let Some(request) = self.waiting.pop() else { return };
                 awaited = request % 2 == 1;
-                // Most fit into a message; some fit into no window.
+                // Most blocks fit into one message, and a few exceed the send window.
                 let large = self.large_one_of > 0 && entropy.below(self.large_one_of) == 0;
                 let most = if large { 5000 } else { 400 };
                 let size = 1_u64.saturating_add(entropy.below(most));
@@ -457,7 +459,7 @@ impl<R: Rules + Clone> EngineHost<R> {
             let awaited_by = self.sessions.keys().copied().filter(|_| awaited).collect();
             self.step(now, entropy, Input::Propose { block, awaited_by }, effects);
         }
-        // Whoever does not lead tells its clients at once; they do not ask again here.
+        // Requests that cannot be proposed now are rejected, and their clients do not retry here.
         self.waiting.clear();
     }
 }

@@ -1,7 +1,7 @@
-//! Keeps what can go wrong in a run, and how much of it: drawn anew by each seed (swarm testing).
+//! The kinds of fault, and the random selection of faults and rates for each seed.
 //!
-//! Invariant: each kind is absent in a good part of the seeds, so that one fault cannot hide what another would show.
-//! Source: Groce et al., "Swarm Testing" (ISSTA 2012). Leaves striking to `strike`, counting to `coverage`.
+//! Each kind is absent from many seeds, so that one fault cannot mask a bug that another would expose (Groce et al.,
+//! "Swarm Testing", ISSTA 2012).
 
 use std::collections::BTreeSet;
 
@@ -10,43 +10,44 @@ use quipu_crypto::id::Slot;
 use super::random::Random;
 use crate::input::Entropy;
 
-/// How a fault is dosed.
+/// How the amount of a fault is interpreted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dose {
-    /// It strikes this many of a thousand messages.
+    /// The amount is the number of messages affected per thousand.
     Messages,
-    /// It strikes a node or the network once in about this many ms.
+    /// The amount is the mean time between occurrences, in ms.
     Period,
-    /// It comes with crashes, where there is something to lose.
+    /// The fault occurs during a crash, if there are unsynced writes.
     Crashes,
-    /// As [`Dose::Period`], where the operator changes the membership at all.
+    /// Like [`FaultUnit::Period`], but only in runs with membership changes.
     Operator,
 }
 
-/// Makes the list of faults and what a seed draws for each.
+/// Defines `Fault` from a table of: variant, name, unit, seeds per thousand that enable it, and minimum and maximum
+/// amount.
 macro_rules! faults {
     ($($(#[$doc:meta])* $fault:ident, $name:literal, $dose:ident, $present:literal, $low:literal, $high:literal;)*) => {
-        /// What can go wrong.
+        /// A kind of fault that the simulator injects.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Fault { $($(#[$doc])* $fault,)* }
 
         impl Fault {
-            /// All of them.
+            /// Every kind of fault.
             pub const ALL: &[Self] = &[$(Self::$fault,)*];
 
-            /// In reports.
+            /// The name used in reports.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$fault => $name,)* }
             }
 
-            /// How it is dosed.
+            /// How this fault's amount is interpreted.
             #[must_use]
             pub const fn dose(self) -> Dose {
                 match self { $(Self::$fault => Dose::$dose,)* }
             }
 
-            /// In how many of a thousand seeds it occurs, and then from which amount to which.
+            /// The seeds per thousand that enable this fault, and its minimum and maximum amount.
             const fn range(self) -> (u64, u64, u64) {
                 match self { $(Self::$fault => ($present, $low, $high),)* }
             }
@@ -59,96 +60,97 @@ faults! {
     Loss, "loss", Messages, 500, 5, 300;
     /// A message arrives twice.
     Duplicate, "duplicate", Messages, 400, 5, 500;
-    /// With a message an old one of its link arrives again, be it of a session that has ended.
+    /// An old message is delivered again, possibly from a session that has ended.
     Replay, "replay", Messages, 350, 5, 500;
-    /// A message arrives before one that left earlier.
+    /// A message arrives before one that was sent earlier.
     Overtake, "overtake", Messages, 600, 100, 1000;
     /// A message takes up to 5 s.
     LongDelay, "long delay", Messages, 400, 1, 50;
-    /// A link keeps what is sent for up to 5 s.
+    /// A link holds back all messages for up to 5 s.
     Clog, "clog", Period, 350, 400, 6000;
-    /// The nodes fall into two parts.
+    /// The network splits into two sides.
     Partition, "partition", Period, 450, 600, 8000;
-    /// One part does not hear the other.
+    /// The network splits into two sides, and messages are dropped in one direction only.
     OneWay, "one-way", Period, 350, 600, 8000;
-    /// Links are cut by chance, each in its direction.
+    /// Random links are cut, independently in each direction.
     Links, "cut links", Period, 350, 600, 8000;
-    /// A node's links are stopped one by one, and restored in another order.
+    /// A node's links are cut one by one, and restored in a different order.
     Swizzle, "swizzle", Period, 250, 2000, 12000;
-    /// A session ends; each side hears of it soon or never.
+    /// A session ends. Each side is notified shortly afterwards or never.
     SessionEnd, "session end", Period, 400, 200, 4000;
-    /// A process dies.
+    /// A process crashes.
     Crash, "crash", Period, 600, 400, 8000;
-    /// A process dies when a write was asked for and is not done.
+    /// A process crashes after submitting a write, before the write completes.
     CrashInWrite, "crash in write", Period, 400, 700, 8000;
-    /// A process dies when a write is durable and it does not know yet.
+    /// A process crashes after a write is durable, before it is notified.
     CrashAfterWrite, "crash after write", Period, 400, 700, 8000;
-    /// A process dies when it knows that a write is durable and has sent nothing that waited for it.
+    /// A process crashes after it is notified of a durable write, before the dependent messages are sent.
     CrashBeforeSend, "crash before send", Period, 400, 700, 8000;
-    /// All processes die at once.
+    /// All processes crash at once.
     Blackout, "blackout", Period, 250, 3000, 20000;
-    /// A process stands still for up to 10 s.
+    /// A process is suspended for up to 10 s.
     Pause, "pause", Period, 300, 800, 8000;
     /// A crash loses every write that was not synced.
     LostWrites, "lost writes", Crashes, 1000, 500, 500;
-    /// A crash leaves a part of the writes that were not synced.
+    /// A crash loses only some of the writes that were not synced.
     TornWrites, "torn writes", Crashes, 1000, 1000, 1000;
-    /// The directory of a node is emptied.
+    /// A node's data directory is emptied.
     Wipe, "wipe", Period, 200, 4000, 20000;
-    /// An old copy of a node's directory takes the place of the directory.
+    /// A node's data directory is replaced by an old copy.
     OldCopy, "old copy", Period, 250, 3000, 16000;
-    /// A stored block is not what was written.
+    /// A stored block is corrupted.
     Rot, "rot", Period, 250, 1000, 9000;
-    /// A block stands in the place of another.
+    /// A stored block is overwritten with a different block.
     Misdirected, "misdirected write", Period, 250, 1000, 9000;
-    /// A stored block cannot be read for a time; nothing is wrong with it.
+    /// An intact block is temporarily unreadable.
     ReadError, "read error", Period, 1000, 300, 3000;
-    /// Blocks at the end are gone though they were synced.
+    /// The last blocks of the log are lost although they were synced.
     LostTail, "lost tail", Period, 250, 2000, 12000;
     /// A write fails.
     WriteError, "write error", Period, 250, 1500, 12000;
-    /// There is no room for a time.
+    /// The disk is temporarily full.
     FullDisk, "full disk", Period, 250, 1500, 12000;
-    /// A disk takes a hundred times as long for a time.
+    /// The disk is temporarily a hundred times slower.
     SlowDisk, "slow disk", Period, 250, 1500, 12000;
     /// A clock runs faster or slower from now on.
     Skew, "skewed clock", Period, 300, 500, 5000;
     /// A clock jumps ahead.
     Jump, "clock jump", Period, 250, 800, 8000;
-    /// The operator wants another leader.
+    /// The operator requests a leadership transfer.
     Transfer, "transfer", Period, 300, 300, 5000;
-    /// The operator wants other members.
+    /// The operator requests a membership change.
     Change, "change of members", Operator, 1000, 600, 8000;
 }
 
-/// Everything that a seed draws before the run begins.
+/// The fault rates and timing parameters of one run, sampled from its seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Faults {
-    /// Of each fault, in the order of [`Fault::ALL`]; zero for never.
+    /// The amount of each fault, in the order of [`Fault::ALL`]. Zero disables the fault.
     amounts: Vec<u64>,
-    /// Least delay of a message, ms.
+    /// The minimum message delay, in ms.
     pub delay_ms: u64,
-    /// Further delay, drawn for each message.
+    /// The maximum random delay added to each message, in ms.
     pub jitter_ms: u64,
-    /// The longest of the long delays, ms.
+    /// The maximum delay added by [`Fault::LongDelay`], in ms.
     pub tail_ms: u64,
-    /// The slowest sync of a sound disk, ms.
+    /// The maximum fsync time of a healthy disk, in ms.
     pub sync_ms: u64,
-    /// How far a clock may run from the true one, of a thousand.
+    /// The maximum clock drift, in parts per thousand.
     pub skew: u64,
-    /// Mean time between client requests.
+    /// The mean time between client requests, in ms.
     pub client_ms: u64,
-    /// Nodes whose disk may forget what was synced: always a minority, for no Raft outlives the loss of a majority's
-    /// disks. Wipes, old copies, lost tails and damaged blocks strike only these.
+    /// The nodes whose disks may lose synced data, through wipes, old copies, lost tails or corrupt blocks. Always a
+    /// minority, because Raft cannot survive data loss on a majority.
     pub frail: BTreeSet<Slot>,
-    /// Mean time between certificates; zero for none.
+    /// The mean time between certificate requests, in ms. Zero disables certificates.
     pub certify_ms: u64,
-    /// Whether a process that has cut blocks dies as soon as that is durable: with a chain that is half the new one.
+    /// Whether a process crashes as soon as a truncation is durable, which leaves it with only part of the new leader's
+    /// log.
     pub cuts_kill: bool,
 }
 
 impl Faults {
-    /// What the generator of a seed draws for a network of `voters`.
+    /// Samples the faults for a cluster of `voters`.
     pub fn draw(random: &mut Random, voters: &BTreeSet<Slot>) -> Self {
         // Some seeds have nearly every fault, some only two or three.
         let crowd = random.between(300, 1000);
@@ -157,7 +159,7 @@ impl Faults {
             .map(|fault| {
                 let (present, low, high) = fault.range();
                 if fault.dose() == Dose::Operator || *fault == Fault::ReadError {
-                    return 0; // drawn by a function of its own, so that other seeds draw what they always drew
+                    return 0; // Sampled separately, so that existing seeds keep their random sequence.
                 }
                 let amount = random.between(low, high);
                 let present = present.saturating_mul(crowd).checked_div(700).unwrap_or(present);
@@ -188,7 +190,7 @@ impl Faults {
         }
     }
 
-    /// The same, where the operator changes the membership and voters sign.
+    /// Enables membership changes and certificates.
     #[must_use]
     pub fn with_changes(mut self, random: &mut Random) -> Self {
         let (_, low, high) = Fault::Change.range();
@@ -196,7 +198,7 @@ impl Faults {
         self.with_certificates(random)
     }
 
-    /// The same, where stored blocks cannot be read now and then.
+    /// Enables transient read errors.
     #[must_use]
     pub fn with_read_errors(mut self, random: &mut Random) -> Self {
         let (_, low, high) = Fault::ReadError.range();
@@ -204,15 +206,15 @@ impl Faults {
         self
     }
 
-    /// The same, where voters sign.
+    /// Enables commit certificates.
     #[must_use]
     pub fn with_certificates(mut self, random: &mut Random) -> Self {
         self.certify_ms = random.between(20, 400);
         self
     }
 
-    /// The same, where processes die often and the disks of a whole minority forget, again and again: what recovery is
-    /// for, and what few seeds meet often enough by chance.
+    /// Makes crashes frequent, and makes the largest possible minority of disks lose synced writes repeatedly. Few
+    /// ordinary seeds exercise recovery this much.
     #[must_use]
     pub fn on_frail_disks(mut self, random: &mut Random, voters: &BTreeSet<Slot>) -> Self {
         let minority = voters.len().saturating_sub(1) / 2;
@@ -233,8 +235,8 @@ impl Faults {
         self
     }
 
-    /// The same, where disks keep their word, but leaders are cut off again and again while clients write much, and
-    /// whoever has cut blocks dies: chains that part, and are joined by halves.
+    /// Makes logs diverge often: partitions are frequent, clients write a lot, and a process crashes after each
+    /// truncation. Disks do not lose synced data.
     #[must_use]
     pub fn parted(mut self, random: &mut Random) -> Self {
         for fault in [
@@ -259,7 +261,8 @@ impl Faults {
         }
     }
 
-    /// How much of it there is: of a thousand, or a mean time in ms; zero for none.
+    /// The amount of `fault`: a rate per thousand or a mean interval in ms, depending on [`Fault::dose`]. Zero means
+    /// never.
     #[must_use]
     pub fn amount(&self, fault: Fault) -> u64 {
         let place = Fault::ALL.iter().position(|other| *other == fault);
@@ -269,7 +272,7 @@ impl Faults {
             .unwrap_or_default()
     }
 
-    /// A network in which only time passes: for the phase that demands progress.
+    /// The parameters for the liveness phase: no faults, and short delays.
     #[must_use]
     pub fn healed(&self) -> Self {
         Self {
@@ -284,8 +287,8 @@ impl Faults {
         }
     }
 
-    /// The same, but that a message is lost and a session ends now and then, and that an operator who `nags` wants
-    /// another leader again and again.
+    /// Like [`Self::healed`], but with occasional message loss and ended sessions. With `nags`, the operator also
+    /// requests leadership transfers continually.
     #[must_use]
     pub fn ailing(&self, nags: bool) -> Self {
         let mut healed = self.healed();

@@ -1,10 +1,14 @@
-//! Keeps the second phase of a run: a random majority is healed, the rest stays as it is drawn, and progress is due.
+//! The liveness phase of a run. A random majority is healed, the other nodes may stay faulty, and the cluster must make
+//! progress.
 //!
-//! Invariants: L1 a leader within three election timeouts, L2 every healed node at the same height in the end, L3
-//! fresh writes acknowledged, L4 nothing piles up, L5 at most one election in a healed minute.
-//! A node whose disk has forgotten something counts towards no majority here: it may lawfully wait for the others.
-//! A network that keeps light ills owes the same, but that it has three times as long for a leader, and that nobody
-//! counts elections that an operator asks for.
+//! - A leader is elected within three election timeouts (L1).
+//! - All healed nodes converge on one commit height (L2).
+//! - New writes are acknowledged (L3), and backlogs stay bounded (L4).
+//! - At most one more election happens during the observation period (L5).
+//!
+//! A node whose disk has lost writes does not count towards the healed majority, because it may legitimately wait for
+//! other nodes. If mild faults stay active, the cluster has three times as long to elect a leader, and L5 is not
+//! checked while the operator requests transfers.
 
 use std::collections::BTreeMap;
 
@@ -19,35 +23,35 @@ use crate::engine::{Role, Status};
 use crate::input::Entropy;
 use crate::quorum;
 
-/// What becomes of a node when the faults end.
+/// The condition of a node during the liveness phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// It runs, and everybody who runs can reach it.
+    /// Running and fully connected.
     Healed,
-    /// It is down for good.
+    /// Permanently down.
     Dead,
-    /// It runs, and nobody can reach it, nor it anybody.
+    /// Running, but unable to send or receive.
     CutOff,
-    /// It runs and can send, but hears nothing.
+    /// Running and able to send, but not to receive.
     Deaf,
-    /// It runs and hears everybody, but cannot send.
+    /// Running and able to receive, but not to send.
     Mute,
-    /// It runs, and its disk has no room.
+    /// Running with a full disk.
     Full,
 }
 
-/// Restarts and connections take that long in a healed network, ms.
+/// The time allowed for restarts and reconnections after healing, in ms.
 const CONNECT_MS: u64 = 200;
 
-/// Blocks that may be under way to a healed node at any moment, and to one that recovers.
+/// How many committed blocks a healed node may lag at the end. The second limit is for a recovering node.
 const UNDER_WAY: u64 = 3;
 const UNDER_WAY_RECOVERING: u64 = 30;
 
-/// What may wait in a process of a network that has been healed for a while.
+/// The maximum backlog of a process once the network has been healed for a while.
 const STILL_WAITING: u64 = 300;
 
 impl<P: Participant> Run<P> {
-    /// Heals, and demands what a healed network owes.
+    /// Heals the network and checks the liveness properties.
     pub(super) fn demand_progress(&mut self) {
         let fates = self.heal();
         let begun = self.world.now;
@@ -71,7 +75,7 @@ impl<P: Participant> Run<P> {
         if term.is_none() {
             return self.fail("L1", format!("no leader after {patience} ms; {}", self.stand(&fates)));
         }
-        // Whoever held a later term than the first winner is heard within another round.
+        // A node with a higher term than the first winner may force one more election.
         self.until(self.world.now.saturating_add(patience));
         let led = self.elections();
         let acknowledged = self.world.tally.acknowledged;
@@ -89,18 +93,18 @@ impl<P: Participant> Run<P> {
         }
         if self.world.tally.backlog > STILL_WAITING {
             let backlog = self.world.tally.backlog;
-            return self.fail("L4", format!("{backlog} things wait in a healed network"));
+            return self.fail("L4", format!("{backlog} items are queued in a healed network"));
         }
         self.converged(&fates);
     }
 
-    /// Elections so far, but for those that a removed leader asked for: it hands over as the last thing that it does.
+    /// The number of elections so far, excluding those that a removed leader triggered when it stepped down.
     fn elections(&self) -> usize {
         let left = usize::try_from(self.world.coverage.seen(Sight::LeaderLeft)).unwrap_or(usize::MAX);
         self.world.oracle.elections().saturating_sub(left)
     }
 
-    /// Ends the faults, and draws what becomes of each node.
+    /// Stops injecting faults, and chooses and applies the condition of each node.
     fn heal(&mut self) -> BTreeMap<Slot, Fate> {
         let world = &mut self.world;
         world.healed = true;
@@ -125,10 +129,10 @@ impl<P: Participant> Run<P> {
             node.full_until = if *fate == Fate::Full { u64::MAX } else { 0 };
             let life = node.life;
             world.plan_event(0, *slot, Event::DiskFull(*fate == Fate::Full));
-            // What a slow disk or a pause has held up goes on at once.
+            // Complete any write that a slow disk or a pause has delayed.
             world.plan(1, Happening::Written { slot: *slot, life });
             if matches!(fate, Fate::Dead | Fate::CutOff | Fate::Mute) {
-                // Or those who still hear it of old would go on following it.
+                // Otherwise its delayed messages would keep other nodes following it.
                 world.silence(*slot);
             }
             if *fate == Fate::Dead {
@@ -159,7 +163,7 @@ impl<P: Participant> Run<P> {
         fates
     }
 
-    /// A majority of sound nodes is healed for sure; every other node has a fate of its own, in most runs.
+    /// Heals a majority of nodes with intact disks. In most runs, each other node gets a random condition.
     fn fates(&mut self) -> BTreeMap<Slot, Fate> {
         let (changes, ailing) = (self.options.changes_members(), self.options.ailing);
         let world = &mut self.world;
@@ -170,11 +174,11 @@ impl<P: Participant> Run<P> {
         while core.len() < majority && !sound.is_empty() {
             let drawn = world.random.below(u64::try_from(sound.len()).unwrap_or(0));
             let last = sound.len().saturating_sub(1);
-            // Who hands over tries the lowest slots first: in an ailing network those have no room.
+            // A leadership transfer prefers the lowest slots, so with mild faults those are the nodes with full disks.
             let place = usize::try_from(drawn).ok().filter(|_| !ailing);
             core.push(sound.swap_remove(place.unwrap_or(last)));
         }
-        // While joint, or where some only listen, half of all nodes may hold every quorum there is.
+        // With a joint configuration or learners, a majority of all nodes may not be a quorum.
         let all_healed = (world.random.chance(300) && !ailing) || !world.oracle.is_plain() || changes;
         let mut fates = BTreeMap::new();
         for slot in world.slots() {
@@ -193,7 +197,7 @@ impl<P: Participant> Run<P> {
         fates
     }
 
-    /// The term of the leader that a deciding set of healed voters follows: a deposed one may not know it yet.
+    /// The term of the leader that a quorum of healed voters follows. A deposed leader may still believe that it leads.
     fn leader(&self, fates: &BTreeMap<Slot, Fate>) -> Option<Term> {
         let members = self.world.oracle.final_configuration();
         let healed: Vec<&Status> = self.healed(fates).filter_map(|node| node.status.as_ref()).collect();
@@ -206,19 +210,26 @@ impl<P: Participant> Run<P> {
         healed.iter().find(leads).map(|status| status.term)
     }
 
-    /// L2: all healed members know the same chain to be final, save what is under way, and no change is under way.
+    /// L2: all healed members have committed the same chain, apart from blocks in flight, and no membership change is
+    /// pending.
     fn converged(&mut self, fates: &BTreeMap<Slot, Fate>) {
         if !self.recoveries_get_on(fates) {
             return;
         }
         let changes = self.world.faults.certify_ms > 0;
         if changes && self.world.oracle.final_configuration().is_joint() {
-            return self.fail("L2", format!("a change of members has no end; {}", self.stand(fates)));
+            return self.fail(
+                "L2",
+                format!("a membership change did not complete; {}", self.stand(fates)),
+            );
         }
         let all_healed = fates.values().all(|fate| *fate == Fate::Healed);
         if all_healed && self.recovering(fates).next().is_some() {
             let stand = self.stand(fates);
-            return self.fail("L2", format!("a recovery has no end though everybody answers; {stand}"));
+            return self.fail(
+                "L2",
+                format!("a recovery did not complete with all nodes healthy; {stand}"),
+            );
         }
         let behind = self.healed(fates).any(|node| {
             let recovers = node.role() == Some(Role::Recovering);
@@ -226,12 +237,16 @@ impl<P: Participant> Run<P> {
         });
         if behind {
             let last = self.world.oracle.final_height();
-            self.fail("L2", format!("final height is {last}; {}", self.stand(fates)));
+            self.fail(
+                "L2",
+                format!("a node lags behind commit height {last}; {}", self.stand(fates)),
+            );
         }
     }
 
-    /// Who recovers acknowledges nothing, so it is sent one message at a time: one that was wiped late may lack
-    /// thousands of blocks when the others are done. It is given the time, as long as it gets on.
+    /// Waits for recovering nodes as long as they make progress, and returns whether the run is still free of
+    /// violations. They receive one message at a time because they do not acknowledge, and a recently wiped node may
+    /// lack thousands of blocks.
     fn recoveries_get_on(&mut self, fates: &BTreeMap<Slot, Fate>) -> bool {
         let lacking = |run: &Self| run.recovering(fates).map(|node| run.missing(node)).sum::<u64>();
         let mut before = lacking(self);
@@ -239,12 +254,15 @@ impl<P: Participant> Run<P> {
             self.until(self.world.now.saturating_add(self.options.watch_ms));
             let left = lacking(self);
             if left >= before {
-                self.fail("L2", format!("a recovery does not get on; {}", self.stand(fates)));
+                self.fail(
+                    "L2",
+                    format!("a recovery is not making progress; {}", self.stand(fates)),
+                );
             }
             before = left;
         }
         if self.recovering(fates).next().is_some() {
-            // The last blocks, and the word of the peers that these are all.
+            // Allow time for the last blocks and for the handshake responses that end the recovery.
             self.until(self.world.now.saturating_add(self.options.election_ms));
         }
         self.world.failed.is_none()
@@ -261,13 +279,13 @@ impl<P: Participant> Run<P> {
         self.healed(fates).filter(|node| node.role() == Some(Role::Recovering))
     }
 
-    /// How many final blocks a node does not know to be final.
+    /// How many blocks the node's commit height lags behind the committed chain.
     fn missing(&self, node: &Node<P>) -> u64 {
         let commit = node.status.as_ref().map_or(Height::ZERO, |status| status.commit.height);
         self.world.oracle.final_height().since(commit)
     }
 
-    /// Where everybody stands, in words.
+    /// Describes the state of every node, for a violation message.
     fn stand(&self, fates: &BTreeMap<Slot, Fate>) -> String {
         let stand = self.world.nodes.iter().map(|(slot, node)| {
             let fate = fates.get(slot);

@@ -1,12 +1,14 @@
-//! A whole network in one thread: seeded faults, simulated disks, a checker for each invariant.
+//! A deterministic simulator that runs a whole cluster in one thread, injects faults and checks invariants.
 //!
-//! Invariant: a run is a pure function of its seed and its options; nothing here reads a clock or the system's chance.
-//! [`run`](mod@run) is the course of a run; then `liveness` heals a majority and demands progress. [`world`] has time;
-//! `delivery` takes an event into a process and its effects out; [`network`], [`disk`], `clock` are what it stands on.
-//! [`faults`] lists what goes wrong and what a seed draws of it, `strike` does it, [`coverage`] counts whom it struck.
-//! `operator` changes the membership. [`checkers`] say what must hold whatever goes wrong; [`trace`] keeps what
-//! happened. [`participant`] is the seam: the bare engine behind it is `engine_host`, [`certificates`] its part in
-//! changes of membership, and `duties` what an engine owes by itself; the node runs its whole replica so.
+//! A run depends only on its seed and options. The simulator never reads a real clock or the system's random source.
+//! Each run has a fault phase, followed by a liveness phase in which a majority is healed and must make progress.
+//!
+//! - [`run`](mod@run) is the entry point.
+//! - [`world`] has the event queue and simulated time, and [`network`] and [`disk`] model the environment.
+//! - [`faults`] defines what can go wrong, and [`coverage`] counts what did.
+//! - [`checkers`] verifies the safety invariants, and [`trace`] records the run.
+//! - [`engine_host`] is a minimal process around the engine. The node crate implements the same process trait to
+//!   simulate its whole replica.
 
 pub mod block;
 pub mod certificates;

@@ -1,8 +1,7 @@
-//! Keeps the simulated links: which are cut or clogged, which session is live, when a message arrives.
+//! The simulated network: cut and clogged links, sessions, and message arrival times.
 //!
-//! Invariant: a session number is given once; a message keeps the session that it was sent over, also when it arrives
-//! after the end of that session (H-9).
-//! Leaves the carrying itself to the world's queue.
+//! Session numbers are never reused. A message keeps the session on which it was sent, even if it arrives after that
+//! session has ended (H-9).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,23 +14,23 @@ use crate::input::{Entropy, SessionId};
 /// The links between all nodes.
 #[derive(Debug, Default)]
 pub struct Network {
-    /// Directions that carry nothing now.
+    /// The directed links that currently drop all messages.
     cut: BTreeSet<(Slot, Slot)>,
-    /// Directions that keep what they carry until then.
+    /// The directed links that hold back messages, and until when.
     clogged: BTreeMap<(Slot, Slot), u64>,
-    /// The live session of a pair, lower slot first.
+    /// The current session of each pair of nodes, lower slot first.
     sessions: BTreeMap<(Slot, Slot), SessionId>,
-    /// When the last message of a direction arrives.
+    /// The latest arrival time on each directed link, used to keep messages in order.
     last_arrival: BTreeMap<(Slot, Slot), u64>,
     given: u64,
 }
 
-/// What becomes of a message.
+/// The outcome of sending one message.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Passage {
-    /// When it arrives: never, once, or twice.
+    /// The arrival times: none if the message is lost, two if it is duplicated.
     pub arrivals: Vec<u64>,
-    /// What struck it.
+    /// The faults that affected the message.
     pub struck: Vec<Fault>,
 }
 
@@ -49,18 +48,18 @@ impl Network {
         session
     }
 
-    /// Ends the session between two nodes, where there is one.
+    /// Ends the session between two nodes and returns it, if there is one.
     pub fn disconnect(&mut self, left: Slot, right: Slot) -> Option<SessionId> {
         self.sessions.remove(&pair(left, right))
     }
 
-    /// Whether a session is live.
+    /// Whether the two nodes have a session.
     #[must_use]
     pub fn is_connected(&self, left: Slot, right: Slot) -> bool {
         self.sessions.contains_key(&pair(left, right))
     }
 
-    /// Cuts one direction, or mends it.
+    /// Cuts or restores the link from `from` to `to`.
     pub fn set_cut(&mut self, from: Slot, to: Slot, cut: bool) {
         if cut && from != to {
             self.cut.insert((from, to));
@@ -69,18 +68,19 @@ impl Network {
         }
     }
 
-    /// Lets one direction keep what it carries until then.
+    /// Holds back the messages from `from` to `to` until the time `until`.
     pub fn clog(&mut self, from: Slot, to: Slot, until: u64) {
         self.clogged.insert((from, to), until);
     }
 
-    /// Mends every link.
+    /// Restores all cut and clogged links.
     pub fn mend(&mut self) {
         self.cut.clear();
         self.clogged.clear();
     }
 
-    /// Draws a partition: symmetric, one-way, or of single links. Answers the nodes that lost a link.
+    /// Replaces any current partition with a random one: symmetric, one-way, or of individual links, depending on
+    /// `shape`. Returns the nodes that lost a link.
     pub fn partition(&mut self, shape: Fault, slots: &[Slot], random: &mut Random) -> BTreeSet<Slot> {
         self.mend();
         let side: BTreeSet<Slot> = slots.iter().copied().filter(|_| random.chance(500)).collect();
@@ -101,7 +101,7 @@ impl Network {
         struck
     }
 
-    /// When a message that is sent at `now` arrives, and what strikes it.
+    /// Decides when a message sent at `now` arrives, and which faults affect it.
     pub fn pass(&mut self, from: Slot, to: Slot, now: u64, faults: &Faults, random: &mut Random) -> Passage {
         let mut passage = Passage::default();
         if self.cut.contains(&(from, to)) {
@@ -134,7 +134,8 @@ impl Network {
             if at < *last {
                 passage.struck.push(Fault::Overtake);
             }
-            // A straggler does not hold up what comes after it, save where all of its link is kept.
+            // A message delayed by 100 ms or more does not hold up later ones. A clogged link delays each of them
+            // separately.
             if at.saturating_sub(now) < 100 {
                 *last = at.max(*last);
             }

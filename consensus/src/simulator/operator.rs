@@ -1,7 +1,7 @@
-//! Keeps the operator who changes the membership: whom he wants, and the harm that comes just then.
+//! The simulated operator, which requests random membership changes and often injects a fault just afterwards.
 //!
-//! Invariants: a membership has a voter; whoever left may come back in the same slot.
-//! Leaves what may be had, and when, to the leader and its host.
+//! Every requested membership has at least one voter. A removed node may rejoin under the same slot. The leader and its
+//! host decide whether and when a change is made.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use super::world::{Chore, Happening, World, view};
 use crate::block::Configuration;
 use crate::input::Entropy;
 
-/// What may strike a change that has just begun.
+/// The faults that may be injected just after a change is requested.
 const HARM: &[Fault] = &[
     Fault::Crash,
     Fault::Partition,
@@ -24,7 +24,7 @@ const HARM: &[Fault] = &[
 ];
 
 impl<P: Participant> World<P> {
-    /// The operator asks a leader for other members.
+    /// Asks a leader for a random membership change.
     pub(super) fn change_membership(&mut self) {
         let Some(leader) = self.leader() else { return };
         let Some(node) = view(&self.nodes, leader) else { return };
@@ -42,7 +42,7 @@ impl<P: Participant> World<P> {
         }
     }
 
-    /// Leaders are told that it is time for a certificate.
+    /// Tells every node that a certificate is due. Only a leader acts on it.
     pub(super) fn certify(&mut self) {
         for slot in self.slots() {
             self.event(slot, None, Event::Certify);
@@ -57,7 +57,7 @@ impl<P: Participant> World<P> {
             ..
         } = now;
         match self.random.below(8) {
-            // The record is written anew, nothing else.
+            // A change that keeps the same voters and learners.
             0 => {}
             1 | 2 => _ = learners.insert(anybody),
             3 => {

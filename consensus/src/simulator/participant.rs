@@ -1,8 +1,7 @@
-//! Keeps the trait of whatever the simulated world runs: a process with a disk that answers events with effects.
+//! The interface of a simulated process, which receives events and returns effects.
 //!
-//! Invariants: a participant reads no clock and no disk; all of its durable state is its [`Participant::Image`], moved
-//! only by the writes that it asks for.
-//! Leaves time, faults and checks to the world.
+//! A process reads no real clock or disk. All its durable state is in its [`SimProcess::Image`], which it changes by
+//! requesting writes. The simulator provides time, faults and checks.
 
 use std::fmt::Debug;
 
@@ -17,34 +16,34 @@ use crate::input::{Entropy, PersistSeq, SessionId, Tick};
 use crate::message::Message;
 use crate::output::VoteRecord;
 
-/// A process of the simulated world.
+/// A process that the simulator can run.
 pub trait Participant: Sized {
-    /// What it sends to its like.
+    /// A message between processes.
     type Message: Clone + Debug;
     /// One atomic write.
     type Write: Clone + Debug;
-    /// What its disk holds.
+    /// The contents of a disk.
     type Image: Clone;
-    /// What all processes of a network share: settings, rules, members.
+    /// The configuration that all processes of a cluster share.
     type Setup: Clone;
 
-    /// Whether a process recovers only where its disk has broken the word of a sync: then one that does so without is a
-    /// violation (D-10).
+    /// Whether the process should enter recovery only if its disk has lost synced data. If true, any other recovery is
+    /// reported as a violation of D-10.
     const RECOVERS_ONLY_IF_IT_FORGOT: bool = false;
 
-    /// The disk of a node that never ran.
+    /// The disk of a node that has never run.
     fn blank(setup: &Self::Setup, slot: Slot) -> Self::Image;
 
-    /// What a write does to a disk.
+    /// Applies a write to a disk.
     fn apply(image: &mut Self::Image, write: &Self::Write);
 
-    /// The disk does what no write asked for, at a height; answers whether there was anything to strike.
+    /// Applies a disk fault at height `at`, and returns whether it had any effect.
     fn damage(image: &mut Self::Image, damage: Damage, at: Height) -> bool;
 
-    /// Starts a process on a disk, whose damaged end it may cut.
+    /// Starts a process on a disk. It may truncate a corrupt tail of the log.
     fn start(setup: &Self::Setup, slot: Slot, image: &mut Self::Image, now: Tick, entropy: &mut dyn Entropy) -> Self;
 
-    /// Takes one event. `disk` is what the process reads: every write that it asked for before.
+    /// Handles one event. `disk` includes every write that the process has requested, durable or not.
     fn handle(
         &mut self,
         now: Tick,
@@ -54,77 +53,78 @@ pub trait Participant: Sized {
         effects: &mut Vec<Effect<Self::Message, Self::Write>>,
     );
 
-    /// Where its engine stands.
+    /// The status of the process's engine.
     fn status(&self) -> Status;
 
     /// The chain on a disk, block 0 first.
     fn chain(image: &Self::Image) -> &[Link];
 
-    /// Term and vote on a disk.
+    /// The term and vote on a disk.
     fn vote(image: &Self::Image) -> VoteRecord;
 
-    /// What a message promises; the checkers hold it against the sender's disk (I20).
+    /// What a message asserts about its sender's disk, which the checkers verify (I20).
     fn claim(message: &Self::Message) -> Claim;
 
-    /// The last start that a process on that disk has claimed.
+    /// The last start number recorded on a disk.
     fn starts(_image: &Self::Image) -> u64 {
         0
     }
 
-    /// The latest start of `peer` that this disk remembers; zero for none. Nodes that remember nothing are never wiped.
+    /// The last start number of `peer` recorded on this disk, or zero for none. With the default, the simulator never
+    /// wipes a disk or restores an old copy.
     fn remembered_start(_image: &Self::Image, _peer: Slot) -> u64 {
         0
     }
 
-    /// Up to where it has executed, and a digest of what came of that; `None` where it cannot say now (I19).
+    /// The executed height and the digest of the state there, or `None` if that is currently unknown (I19).
     fn digest(&self) -> Option<(Height, Hash)> {
         None
     }
 
-    /// How many things wait in its memory, whatever they are (L4).
+    /// The number of items of any kind that are queued in memory (L4).
     fn backlog(&self) -> u64 {
         0
     }
 
-    /// It is this late now by the true clock; `healed` once nothing goes wrong any more. For what belongs to a network
-    /// and to none of its processes, such as clients; the rest has only the clock that [`Self::handle`] shows it.
+    /// Reports the true simulation time, and whether the fault phase has ended. This is for state outside the
+    /// processes, such as clients. A process must use only the time passed to [`Self::handle`].
     fn clock(_setup: &Self::Setup, _now: u64, _healed: bool) {}
 }
 
 /// A block as the checkers see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Its id.
+    /// The block's height, term and hash.
     pub id: BlockId,
-    /// Its parent's hash.
+    /// The hash of the parent block.
     pub previous: Hash,
-    /// The client requests that take effect in it, each once in a chain.
+    /// The client requests that take effect in this block. Each may appear only once in a chain.
     pub requests: Vec<u64>,
-    /// For a membership block.
+    /// The new configuration, if this is a membership block.
     pub configuration: Option<Configuration>,
 }
 
-/// What a message promises.
+/// What a message asserts about its sender's durable state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// Nothing but its sender's term.
+    /// The sender has reached this term.
     Term(Term),
-    /// To have given the vote of `term`, to the receiver.
+    /// The sender voted for the receiver in this term.
     Vote(Term),
-    /// To have claimed that start, by one in that term.
+    /// The sender has reached this term and recorded this start number.
     Started(Term, u64),
-    /// To stand for election in `term`.
+    /// The sender voted for itself in this term.
     Candidacy(Term),
-    /// To hold this block durably, in `term`.
+    /// The sender stored this block durably in this term.
     Accepted(Term, BlockId),
-    /// To have signed, in that view, that this block is stored durably.
+    /// The sender stored this block durably and signed it in this term.
     Signed(Term, BlockId),
-    /// Nothing at all.
+    /// The message does not depend on durable state.
     Nothing,
 }
 
 impl Claim {
-    /// What a message between engines promises.
+    /// The claim that an engine message makes.
     #[must_use]
     pub const fn of<B>(message: &Message<B>) -> Self {
         match message {
@@ -138,7 +138,7 @@ impl Claim {
             Message::Hello(hello) => Self::Term(hello.term),
             Message::Welcome(welcome) => Self::Term(welcome.term),
             Message::TimeoutNow(order) => Self::Term(order.term),
-            // It asks about the term after its own.
+            // A pre-vote is for the term after the sender's own.
             Message::PreVote(request) => Self::Term(Term(request.term.0.saturating_sub(1))),
             Message::PreVoteAnswer(answer) if !answer.granted => Self::Term(answer.term),
             Message::PreVoteAnswer(_) | Message::Want(_) | Message::Found(_) => Self::Nothing,
@@ -146,94 +146,94 @@ impl Claim {
     }
 }
 
-/// What a disk does that no write asked for.
+/// A fault that affects stored data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Damage {
-    /// The content of one stored block is not what was written; its header record, and so its hash, still is.
+    /// The contents of a stored block are corrupted. Its header record, which has the correct hash, is intact.
     Rot,
-    /// The content of one stored block stands in the place of another.
+    /// A stored block is overwritten with the contents of another.
     Misdirected,
-    /// This block and all above it are gone, though a sync was reported. The watermark beside the log stays.
+    /// This block and all above it are lost although they were synced. The watermark is intact.
     LostTail,
-    /// As [`Damage::LostTail`], and the watermark is as it was when the first lost block had just come: it tells that
-    /// something is missing, but not how much.
+    /// Like [`DiskFault::LostTail`], but the watermark also reverts to the first lost block. It shows that blocks are
+    /// missing, but not how many.
     LostTailAndOldWatermark,
-    /// The block cannot be read until it is written anew, or [`Damage::Readable`]; it is sound.
+    /// An intact block is unreadable until it is rewritten or [`DiskFault::Readable`] is applied.
     Unreadable,
-    /// It can be read again.
+    /// The unreadable block becomes readable again.
     Readable,
-    /// As [`Damage::LostTail`], and the watermark is gone as well: only the peers remember.
+    /// Like [`DiskFault::LostTail`], but the watermark is lost too, so only peers can reveal the loss.
     LostTailAndWatermark,
 }
 
-/// What happens to a participant.
+/// An event that the simulator delivers to a process.
 #[derive(Clone, Debug)]
 pub enum Event<M> {
     /// Time passed.
     Tick,
-    /// A peer can be reached.
+    /// A session with a peer was established.
     PeerUp(Slot, SessionId),
     /// A session ended.
     PeerDown(Slot, SessionId),
-    /// A message came.
+    /// A message arrived from a peer.
     Receive(Slot, SessionId, M),
-    /// A write, and all before it, is done.
+    /// All writes up to this one are complete.
     Written(PersistSeq),
     /// A write failed.
     WriteFailed(PersistSeq),
-    /// A client wants this request ordered.
+    /// A client submits the request with this number.
     Submit(u64),
-    /// A client wants to read.
+    /// A client requests a linearizable read with this ticket.
     Read(u64),
-    /// The operator wants another leader: this one, or whoever fits best.
+    /// The operator requests a leadership transfer to this node, or to the best candidate if `None`.
     Transfer(Option<Slot>),
-    /// The operator wants another membership: these voters and learners.
+    /// The operator requests a change to these voters and learners.
     Change(Configuration),
-    /// It is time for a certificate.
+    /// A commit certificate is due.
     Certify,
-    /// The disk has no room any more (`true`), or has room again.
+    /// The disk has become full (`true`), or has free space again (`false`).
     DiskFull(bool),
-    /// The time that [`Effect::Wake`] asked for has come.
+    /// The delay requested by [`SimEffect::Wake`] has elapsed.
     Wake,
 }
 
-/// What a participant wants done.
+/// An action or an observation that a process returns to the simulator.
 #[derive(Clone, Debug)]
 pub enum Effect<M, W> {
-    /// Write, and sync if asked.
+    /// Write to the disk.
     Write {
-        /// Its number.
+        /// The sequence number of the write.
         seq: PersistSeq,
-        /// What.
+        /// The data to write.
         write: W,
         /// Whether it must be durable before it is reported.
         sync: bool,
     },
-    /// Send, once `after` is durable.
+    /// Send a message once `after` is durable.
     Send {
-        /// To whom.
+        /// The receiving node.
         to: Slot,
-        /// Over which session.
+        /// The session to send on.
         session: SessionId,
-        /// What.
+        /// The message to send.
         message: M,
-        /// Which write it waits for.
+        /// The write that must be durable first, if any.
         after: Option<PersistSeq>,
     },
-    /// Committed up to here.
+    /// The process has committed up to this block.
     Commit(BlockId),
-    /// The client of this request was told that it is committed in that block.
+    /// The process told a client that this request is committed in this block.
     Acknowledge(u64, BlockId),
-    /// The client of this read was answered from that height.
+    /// The process served this read from this height.
     ReadReady(u64, Height),
-    /// Send [`Event::Wake`] after so many ms: a thread of the process is done then.
+    /// Deliver [`ProcessEvent::Wake`] after this many ms, to model work on another thread.
     Wake(u64),
-    /// The process ends because it was told to, and is started again after so many ms.
+    /// Stop the process deliberately, and restart it after this many ms.
     Restart(u64),
-    /// The process met a situation that is worth counting.
+    /// Count a situation for coverage.
     See(Sight),
-    /// The process found broken what the oracle cannot see.
+    /// The process's own checks found a violation that the oracle cannot see.
     Broken(Violation),
-    /// The process stops; `true` where a failed disk made it.
+    /// The process halts for this reason. The flag is `true` after a disk failure. Any other halt is a violation.
     Halt(String, bool),
 }

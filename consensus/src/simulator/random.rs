@@ -1,15 +1,15 @@
-//! Keeps the simulator's chance: a small generator that a seed determines for ever.
+//! The simulator's seeded random number generator.
 //!
-//! Source: splitmix64 (Steele, Lea, Flood 2014). Not for secrets.
+//! The algorithm is SplitMix64 (Steele, Lea and Flood, 2014). It is not cryptographically secure.
 
 use crate::input::Entropy;
 
-/// A seeded stream of numbers.
+/// A deterministic pseudorandom number generator.
 #[derive(Clone, Debug)]
 pub struct Random(u64);
 
 impl Random {
-    /// The stream of `seed`.
+    /// Creates a generator from `seed`.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(seed)
@@ -24,18 +24,18 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A stream of its own, so that drawing from one does not shift another.
+    /// Derives a separate generator, so that sampling from one does not affect the other.
     #[must_use]
     pub fn split(&mut self) -> Self {
         Self(self.bits())
     }
 
-    /// True in `permille` of a thousand cases.
+    /// Returns true with a probability of `permille` per thousand.
     pub fn chance(&mut self, permille: u64) -> bool {
         self.below(1000) < permille
     }
 
-    /// A number from `low` to `high`, both included.
+    /// A random number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low.saturating_add(self.below(high.saturating_sub(low).saturating_add(1)))
     }

@@ -1,7 +1,6 @@
-//! Keeps the course of one run: a phase of faults, then a healed network that must make progress.
+//! One simulation run: a fault phase, followed by a liveness phase in which the healed network must make progress.
 //!
-//! Invariant: seed and options determine a run to the last bit; its hash covers every event, effect and status.
-//! Leaves what a fault does to `strike`, and the demands of the second phase to `liveness`.
+//! The seed and the options determine a run exactly. Its hash covers every event, effect and status.
 
 use super::checkers::Violation;
 use super::coverage::Coverage;
@@ -14,40 +13,40 @@ use crate::engine::Role;
 use crate::input::Entropy;
 use quipu_crypto::id::Slot;
 
-/// How a network is run.
+/// The options of a simulation run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// How long things go wrong, simulated ms.
+    /// The length of the fault phase, in simulated ms.
     pub fault_ms: u64,
-    /// How long a process may take from its start until it can vote: the wait for hellos.
+    /// How long a starting process may wait for the startup handshake, in ms.
     pub start_ms: u64,
-    /// The longest election timeout: the healed network may take three of them to have a leader (L1).
+    /// The maximum election timeout, in ms. The healed network must elect a leader within three of them (L1).
     pub election_ms: u64,
-    /// How long the healed network is then watched.
+    /// How long the healed network is observed after that, in ms.
     pub watch_ms: u64,
-    /// Whether a node outside of the healed majority may go on running while it is cut off from the others, wholly or
-    /// in one direction. Not for a participant whose clients take every running node for one that can be reached.
+    /// Whether nodes outside the healed majority may keep running while isolated in one or both directions. Disable
+    /// this if the simulated clients assume that every running node is reachable.
     pub isolate: bool,
-    /// How many nodes there are beside the members. With any, the operator changes the membership again and again, and
-    /// voters sign certificates.
+    /// The number of extra nodes that are not initially members. If nonzero, the operator changes the membership
+    /// repeatedly and voters sign certificates.
     pub spare_nodes: u32,
-    /// Whether he does so also without such nodes.
+    /// Whether the operator changes the membership even without spare nodes.
     pub changes: bool,
-    /// Whether voters sign certificates also where nobody changes the members, and disks may forget.
+    /// Whether voters sign certificates even without membership changes. Only such runs combine certificates with disks
+    /// that lose synced writes.
     pub certificates: bool,
-    /// Whether processes die often, and always when they have cut blocks, and disks forget often, whatever else the
-    /// seed draws.
+    /// Whether to force frequent crashes, a crash after every truncation, and frequent loss of synced writes.
     pub frail_disks: bool,
-    /// Whether chains part again and again, and whoever joins another one dies half-way.
+    /// Whether to force frequent log divergence, with a crash after every truncation.
     pub parted: bool,
-    /// Whether the healed network keeps light ills: messages are lost and sessions end now and then, all but a majority
-    /// have no room on their disks, and in half of the seeds the operator asks for another leader without an end.
+    /// Whether mild faults continue in the liveness phase: messages are occasionally lost, sessions end, and all nodes
+    /// outside a majority have full disks. In half of the seeds, the operator also requests transfers continually.
     pub ailing: bool,
-    /// Whether reading a stored block fails now and then, and works again later.
+    /// Whether to inject transient read errors.
     pub read_errors: bool,
-    /// Whether a readable trace is kept.
+    /// Whether to record a human-readable trace.
     pub trace: bool,
-    /// Whether the hash covers the content of every event and effect, not only that it was there.
+    /// Whether the hash covers the contents of every event and effect, not only its time, node and kind.
     pub thorough: bool,
 }
 
@@ -57,8 +56,8 @@ impl Options {
         self.changes || self.spare_nodes > 0
     }
 
-    /// A run of `ms` in all, a third of it without faults, of processes that wait up to `start_ms` for hellos and
-    /// `election_ms` for a leader.
+    /// Default options for a run of about `ms`, of which a third (5 to 30 s) has no faults. `start_ms` is the handshake
+    /// wait and `election_ms` the maximum election timeout.
     #[must_use]
     pub fn lasting(ms: u64, start_ms: u64, election_ms: u64) -> Self {
         let healed_ms = ms.checked_div(3).unwrap_or(0).clamp(5_000, 30_000);
@@ -81,32 +80,32 @@ impl Options {
     }
 }
 
-/// What came of a run.
+/// The result of a simulation run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Which run.
+    /// The seed of the run.
     pub seed: u64,
-    /// Over everything that happened, in order.
+    /// A hash of everything that happened, in order.
     pub hash: u64,
-    /// What was broken first.
+    /// The first violation, or `None` if the run passed.
     pub violation: Option<Violation>,
-    /// How long it was, simulated ms.
+    /// The length of the run, in simulated ms.
     pub simulated_ms: u64,
-    /// Height of the final chain.
+    /// The height of the committed chain.
     pub height: u64,
-    /// Terms that had a leader.
+    /// The number of terms that had a leader.
     pub elections: usize,
-    /// Requests acknowledged.
+    /// The number of acknowledged requests.
     pub acknowledged: u64,
-    /// Reads answered.
+    /// The number of reads served.
     pub reads: u64,
-    /// The most that waited in one process at any time.
+    /// The largest backlog of any process. The count restarts when the observation of the healed network begins.
     pub backlog: u64,
-    /// How long the healed network took to have a leader.
+    /// How long the healed network took to establish a leader, in ms.
     pub leader_after_ms: u64,
-    /// Which faults struck whom, and what else was met.
+    /// The faults and rare situations that occurred.
     pub coverage: Coverage,
-    /// Readable, where it was asked for.
+    /// The human-readable trace, or empty if it was not requested.
     pub trace: Vec<String>,
 }
 
@@ -117,7 +116,7 @@ pub(super) struct Run<P: Participant> {
     pub(super) leader_after_ms: u64,
 }
 
-/// Runs a network of `members` under the faults that `seed` draws.
+/// Simulates a cluster of `members` under the faults that `seed` selects.
 pub fn run<P: Participant>(setup: P::Setup, members: Configuration, seed: u64, options: Options) -> Report {
     let trace = Trace::new(seed, options.thorough, options.trace);
     let mut run = Run::<P> {
@@ -183,7 +182,7 @@ impl<P: Participant> Run<P> {
         }
     }
 
-    /// Clients write to whoever says that it leads, and now and then to somebody else.
+    /// Sends one client write or read, usually to a node that claims to be leader and occasionally to a random node.
     fn client(&mut self) {
         self.requests = self.requests.saturating_add(1);
         let anybody = self.world.any_slot();

@@ -1,10 +1,10 @@
-//! Applies the faults: what each does to nodes, disks and links when it strikes.
+//! Fault injection: the effect of each fault on nodes, disks and links.
 //!
-//! Invariants: what makes a disk forget a synced write strikes only the frail minority that the seed drew
-//! ([`super::faults::Faults::frail`]), and a directory is emptied or put back only where every other node that is not
-//! frail durably remembers the start that it would announce, or a later one. A node that starts waits for a quorum, and
-//! that may lack the only one that remembers: a limit of the engine, which the crate's documentation names (D-10).
-//! Leaves when to strike to `run`.
+//! Faults that lose synced data affect only the minority chosen for this seed ([`super::faults::FaultConfig::frail`]).
+//! A data directory is wiped or replaced by an old copy only if every other node outside that minority would detect it,
+//! by having durably recorded the start number that it would announce or a later one. This avoids a known limit of the
+//! engine: a starting node waits only for a quorum, which may not include the only peer that could detect the loss
+//! (D-10).
 
 use quipu_crypto::id::{Height, Slot};
 
@@ -16,7 +16,7 @@ use crate::engine::Role;
 use crate::input::Entropy;
 
 impl<P: Participant> World<P> {
-    /// A fault strikes a node, or the network.
+    /// Injects a fault into a random node or into the network.
     pub(super) fn strike(&mut self, fault: Fault) {
         let slot = match fault {
             Fault::Wipe | Fault::OldCopy | Fault::LostTail | Fault::Rot | Fault::Misdirected => {
@@ -27,7 +27,7 @@ impl<P: Participant> World<P> {
                     None => return,
                 }
             }
-            // A leader is one of many, and the node that most is to be learnt from.
+            // Target the leader more often, because faults there reveal the most.
             _ => match self.leader().filter(|_| self.random.chance(300)) {
                 Some(leader) => leader,
                 None => self.any_slot(),
@@ -55,7 +55,7 @@ impl<P: Participant> World<P> {
         }
     }
 
-    /// One of the last blocks of a node cannot be read for a time, by the process that runs there.
+    /// Makes one of a running node's last 20 blocks temporarily unreadable.
     fn fail_to_read(&mut self, slot: Slot) {
         let (below_tip, lasts) = (self.random.below(20), self.random.between(10, 2_000));
         let Some(node) = self.nodes.get_mut(&slot) else { return };
@@ -69,7 +69,7 @@ impl<P: Participant> World<P> {
         }
     }
 
-    /// What could not be read can be read again.
+    /// Ends a node's transient read error.
     pub(super) fn read_again(&mut self, slot: Slot) {
         if let Some(node) = self.nodes.get_mut(&slot)
             && let Some(at) = node.unreadable.take()
@@ -83,7 +83,7 @@ impl<P: Participant> World<P> {
         leads.last().map(|(slot, _)| *slot)
     }
 
-    /// Counts a strike by the role of its node.
+    /// Records a fault in the trace, and counts it under the node's current role.
     pub(super) fn struck(&mut self, fault: Fault, slot: Slot) {
         let role = self.nodes.get(&slot).and_then(Node::role);
         if role.is_some() || super::coverage::can_strike(fault, None) {
@@ -92,7 +92,7 @@ impl<P: Participant> World<P> {
         }
     }
 
-    /// The process dies in the step that was waited for.
+    /// Crashes the process, which has reached the step that an armed fault was waiting for.
     pub(super) fn spring(&mut self, slot: Slot, fault: Fault) {
         self.struck(fault, slot);
         self.crash_and_restart(slot);
@@ -157,7 +157,7 @@ impl<P: Participant> World<P> {
             .between(1000_u64.saturating_sub(skew), 1000_u64.saturating_add(skew));
         let Some(node) = self.nodes.get_mut(&slot) else { return };
         match fault {
-            // It strikes when the process comes to that step.
+            // Arm the fault. It triggers when the process reaches that step of a write.
             Fault::CrashInWrite | Fault::CrashAfterWrite | Fault::CrashBeforeSend => {
                 node.ambush = node.process.is_some().then_some(fault);
                 return;
@@ -187,7 +187,7 @@ impl<P: Participant> World<P> {
         }
     }
 
-    /// The next write of a disk fails: its process hears of it, and must stop.
+    /// Fails the disk's next write and notifies the process, which must halt.
     pub(super) fn fail_write(&mut self, slot: Slot) {
         let Some(node) = self.nodes.get(&slot).filter(|node| node.process.is_some()) else {
             return;
@@ -199,7 +199,7 @@ impl<P: Participant> World<P> {
             let wait = self.random.between(1, 1500);
             self.plan(wait, Happening::Start(slot));
         } else if let Some(node) = self.nodes.get_mut(&slot) {
-            // Nothing is being written: the next write is the one.
+            // No write can fail right now, so fail the next one.
             node.ambush = Some(Fault::WriteError);
         }
     }
@@ -222,7 +222,7 @@ impl<P: Participant> World<P> {
         }
         let Some(node) = self.nodes.get_mut(&slot) else { return };
         let before: Vec<_> = P::chain(&node.disk.durable).iter().map(|link| link.id).collect();
-        // The end of a chain is where most happens.
+        // Half of the time, pick one of the last 20 blocks, where faults matter most.
         let count = u64::try_from(before.len()).unwrap_or(0);
         let depth = if self.random.chance(500) { count } else { count.min(20) };
         let at = Height(count.saturating_sub(1).saturating_sub(self.random.below(depth)));
@@ -256,8 +256,8 @@ impl<P: Participant> World<P> {
         }
     }
 
-    /// Whether the sound nodes will notice: each durably remembers the start that the directory would announce, or a
-    /// later one.
+    /// Whether every other node with a reliable disk would detect this wipe or old copy, because it has durably
+    /// recorded the start number that the directory would announce, or a later one.
     fn is_remembered(&self, fault: Fault, slot: Slot) -> bool {
         let Some(node) = self.nodes.get(&slot) else {
             return false;

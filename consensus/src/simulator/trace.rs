@@ -1,7 +1,7 @@
-//! Keeps what happened in a run: as a hash, and on demand as text that a reader can follow.
+//! The trace of a run, kept as a hash and optionally as readable text.
 //!
-//! Invariant: the hash covers every event, every effect and every status in their order; with `thorough` also what is
-//! in them, to the last field.
+//! The hash covers every event, effect and status in order. With `thorough`, it also covers the full `Debug` output of
+//! each event and effect.
 
 use std::fmt::{self, Debug, Write};
 
@@ -10,7 +10,7 @@ use quipu_crypto::id::Slot;
 use super::coverage::role_number;
 use crate::engine::Status;
 
-/// Kinds of lines; each goes into the hash as its number.
+/// The kind of a trace line, which is mixed into the hash as a number.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
     Starts,
@@ -20,16 +20,16 @@ pub(super) enum Kind {
     Fault,
 }
 
-/// What happened.
+/// The record of everything that happened in a run.
 #[derive(Debug)]
 pub struct Trace {
     hash: u64,
-    /// Whether the text of every line goes into the hash as well.
+    /// Whether the text of every line is hashed too.
     thorough: bool,
     lines: Option<Vec<String>>,
 }
 
-/// Takes text into a hash without keeping it.
+/// A writer that hashes text without storing it.
 struct Sink(u64);
 
 impl Write for Sink {
@@ -42,7 +42,7 @@ impl Write for Sink {
 }
 
 impl Trace {
-    /// The trace of a run that has not begun.
+    /// Creates an empty trace. With `readable`, it also keeps the text of each line.
     #[must_use]
     pub fn new(seed: u64, thorough: bool, readable: bool) -> Self {
         Self {
@@ -52,13 +52,13 @@ impl Trace {
         }
     }
 
-    /// Over everything so far.
+    /// The hash of the trace so far.
     #[must_use]
     pub const fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// What can be read, oldest first.
+    /// The readable lines, oldest first. Empty unless they were requested.
     #[must_use]
     pub fn into_lines(self) -> Vec<String> {
         self.lines.unwrap_or_default()
@@ -68,7 +68,7 @@ impl Trace {
         self.hash = (self.hash ^ number).wrapping_mul(0x0100_0000_01b3).rotate_left(23);
     }
 
-    /// Something happened at a node.
+    /// Records an event, an effect or a fault at a node.
     pub(super) fn line(&mut self, now: u64, slot: Slot, kind: Kind, word: &str, what: &dyn Debug) {
         self.mix(now);
         self.mix(u64::from(slot.get()));
@@ -81,20 +81,20 @@ impl Trace {
         });
         if self.thorough {
             let mut sink = Sink(self.hash);
-            // Writing into a number cannot fail.
+            // Writing to the hasher cannot fail.
             let _ = write!(sink, "{word}{what:?}");
             self.hash = sink.0;
         }
         if let Some(lines) = &mut self.lines {
             let what = format!("{what:?}");
-            // Of a clock only what comes of it is worth a line.
+            // Ticks are omitted. Their effects get lines of their own.
             if what != "Tick" {
                 lines.push(format!("{now:>6} {slot} {word} {}", short(&what)));
             }
         }
     }
 
-    /// How a node stands after an event.
+    /// Records a node's status after an event.
     pub(super) fn status(&mut self, before: Option<&Status>, status: &Status) {
         let word = |hash: &[u8; 32]| u64::from_le_bytes(hash.first_chunk().copied().unwrap_or_default());
         for number in [
@@ -130,7 +130,7 @@ impl Trace {
     }
 }
 
-/// The text of `Debug` without what only a compiler needs: `Height(7)` is `7`, and four digits name a hash.
+/// Shortens `Debug` output: `Height(7)` becomes `7`, and a hash becomes its first four digits.
 fn short(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut word = String::new();

@@ -1,8 +1,7 @@
-//! Keeps the nodes and the one queue of everything that will happen to them, and moves time from one to the next.
+//! The simulated nodes and the event queue that advances simulated time.
 //!
-//! Invariants: two things at one time happen in the order in which they were planned; a thing planned for a process
-//! that has died since does not happen to the one after it.
-//! Leaves what an event does to `delivery`, what goes wrong to `strike`, and when to `run`.
+//! Events scheduled for the same time run in the order in which they were scheduled. An event scheduled for a specific
+//! process is dropped if that process has crashed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,13 +21,13 @@ use crate::block::Configuration;
 use crate::engine::{Role, Status};
 use crate::input::{Entropy, PersistSeq, SessionId};
 
-/// Between two ticks of a process.
+/// The interval between two ticks of a process, in ms.
 const TICK_MS: u64 = 10;
 
-/// No exchange of sound processes is longer than this without any time passing (L4).
+/// The number of events in one simulated millisecond that indicates a livelock (L4).
 const MOST_AT_ONCE: u64 = 20_000;
 
-/// The simulated network.
+/// The simulated cluster: its nodes, network, event queue and checkers.
 pub struct World<P: Participant> {
     pub(super) setup: P::Setup,
     pub(super) now: u64,
@@ -41,53 +40,54 @@ pub struct World<P: Participant> {
     pub(super) coverage: Coverage,
     pub(super) tally: Tally,
     pub(super) failed: Option<Violation>,
-    /// Nothing goes wrong any more.
+    /// Whether the fault phase has ended.
     pub(super) healed: bool,
-    /// Messages that were sent, be it long ago: what a replay takes from.
+    /// A sample of sent messages of any age, for replay faults.
     pub(super) archive: Vec<Sent<P::Message>>,
-    /// The term and leader that the operator wants to end, until then.
+    /// A requested leadership transfer, for coverage: the term, the old leader and the deadline.
     pub(super) wish: Option<(Term, Slot, u64)>,
-    /// How many things have happened in the present millisecond.
+    /// The number of events in the current millisecond.
     at_once: u64,
-    /// Boxed, for a tree moves its entries about, and a message may be large.
+    /// Pending events by time and scheduling order. Boxed, because the tree moves its entries and a message can be
+    /// large.
     queue: BTreeMap<(u64, u64), Box<Happening<P::Message>>>,
     planned: u64,
 }
 
-/// What is counted in a run.
+/// The counters of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) acknowledged: u64,
     pub(super) reads: u64,
-    /// The most that waited in one process or its disk at any time.
+    /// The largest number of items queued in any one process and its disk.
     pub(super) backlog: u64,
 }
 
-/// A message on a link: from, to, over which session, what.
+/// A sent message: sender, receiver, session and contents.
 pub(super) type Sent<M> = (Slot, Slot, SessionId, M);
 
-/// One node: its disk stays, its processes come and go.
+/// A simulated node. Its disk persists across the processes that run on it.
 pub(super) struct Node<P: Participant> {
     pub(super) process: Option<P>,
     pub(super) status: Option<Status>,
     pub(super) disk: Disk<P>,
-    /// Never starts again.
+    /// Whether the node is permanently down.
     pub(super) dead: bool,
-    /// Which process of this node it is.
+    /// The number of the node's current process, incremented at every start.
     pub(super) life: u64,
     pub(super) paused_until: u64,
     pub(super) clock: Clock,
-    /// In which step of a write the process dies next.
+    /// A fault that triggers when the process reaches a certain step of a write.
     pub(super) ambush: Option<Fault>,
-    /// Where its disk cannot read at present.
+    /// The height that currently fails to read, if any.
     pub(super) unreadable: Option<Height>,
-    /// Nothing leaves any more: the process dies within this step.
+    /// Whether outgoing messages are dropped, because the process crashes at the end of this step.
     pub(super) mute: bool,
     pub(super) full_until: u64,
     pub(super) slow_until: u64,
-    /// The directory as it was while the node was down, some time ago.
+    /// A copy of the data directory, taken at an earlier crash.
     pub(super) copy: Option<P::Image>,
-    /// Whether its disk has ever broken the word of a sync.
+    /// Whether the disk has ever lost or corrupted synced data.
     pub(super) hit: bool,
     pub(super) entropy: Random,
     /// Messages that wait for a write.
@@ -118,60 +118,60 @@ impl<P: Participant> Node<P> {
         }
     }
 
-    /// `None` while it is down.
+    /// The node's role, or `None` while it is down.
     pub(super) fn role(&self) -> Option<Role> {
         self.status.as_ref().map(|status| status.role)
     }
 }
 
-/// Something that will happen.
+/// An entry in the simulator's event queue.
 #[derive(Debug)]
 pub(super) enum Happening<M> {
-    /// An event of a process, or of its next one where `life` is `None`.
+    /// An event for the process `life`, or for whichever process is running then if `life` is `None`.
     Event {
         slot: Slot,
         life: Option<u64>,
         event: Event<M>,
     },
-    /// The clock of a process.
+    /// A periodic tick of a process.
     Tick { slot: Slot, life: u64 },
-    /// A disk has done what it was at.
+    /// A disk completes its running batch of writes.
     Written { slot: Slot, life: u64 },
-    /// A block that could not be read can be read again.
+    /// An unreadable block becomes readable again.
     Readable(Slot),
-    /// Two nodes find each other.
+    /// Two nodes establish a session.
     Connect(Slot, Slot),
     /// A process starts.
     Start(Slot),
-    /// One direction of a link is cut, or mended.
+    /// One direction of a link is cut or restored.
     Link { from: Slot, to: Slot, cut: bool },
-    /// Something for `run` to do.
+    /// A task for the driver of the run.
     Chore(Chore),
 }
 
-/// What a run plans for itself.
+/// A task that the driver of a run schedules for itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Chore {
     /// A client writes or reads.
     Client,
-    /// A fault strikes, again and again.
+    /// Inject a fault, and schedule its next occurrence.
     Strike(Fault),
-    /// It strikes once: something has begun that it may harm.
+    /// Inject a fault once, timed to disturb an operation that has just begun.
     Aim(Fault),
-    /// The write that a disk is at fails.
+    /// Fail the node's pending write.
     FailWrite(Slot),
-    /// All links are mended.
+    /// Restore all links.
     Mend,
-    /// Leaders ask for a certificate.
+    /// Make the leaders request a certificate.
     Certify,
 }
 
 impl<P: Participant> World<P> {
-    /// A network of nodes that never ran.
+    /// Creates a cluster of nodes with blank disks, and samples its faults from `seed`.
     pub fn new(setup: P::Setup, members: Configuration, seed: u64, trace: Trace, options: Options) -> Self {
         let mut random = Random::new(seed);
         let oracle = Oracle::new(members.clone());
-        // While joint, or where some only listen, a minority of all nodes may be a majority of those who count.
+        // With a joint configuration or learners, a minority of all nodes may be a majority of the voters.
         let may_forget = if oracle.is_plain() && !options.changes_members() {
             members.voters.clone()
         } else {
@@ -229,12 +229,12 @@ impl<P: Participant> World<P> {
         }
     }
 
-    /// Every slot.
+    /// The slots of all nodes.
     pub(super) fn slots(&self) -> Vec<Slot> {
         self.nodes.keys().copied().collect()
     }
 
-    /// One of them.
+    /// The slot of a random node.
     pub(super) fn any_slot(&mut self) -> Slot {
         let count = u64::try_from(self.nodes.len()).unwrap_or(1);
         let place = usize::try_from(self.random.below(count)).unwrap_or(0);
@@ -247,13 +247,14 @@ impl<P: Participant> World<P> {
             .insert((self.now.saturating_add(after_ms), self.planned), Box::new(happening));
     }
 
-    /// Plans an event of the process that is there when it happens.
+    /// Schedules an event for whichever process runs on the node at that time.
     pub(super) fn plan_event(&mut self, after_ms: u64, slot: Slot, event: Event<P::Message>) {
         let life = None;
         self.plan(after_ms, Happening::Event { slot, life, event });
     }
 
-    /// Lets the next thing happen that lies before `until`; answers a chore, or `None` when time is up.
+    /// Processes the next event before `until`. Returns `None` if there is none or the run has failed, and
+    /// `Some(Some(task))` if the caller must run a task.
     pub(super) fn advance(&mut self, until: u64) -> Option<Option<Chore>> {
         let entry = self.queue.first_entry().filter(|entry| entry.key().0 < until);
         let Some(entry) = entry.filter(|_| self.failed.is_none()) else {
@@ -269,7 +270,7 @@ impl<P: Participant> World<P> {
         };
         self.now = self.now.max(at);
         if self.at_once > MOST_AT_ONCE {
-            let detail = format!("{MOST_AT_ONCE} things happen without an end at {} ms", self.now);
+            let detail = format!("livelock: more than {MOST_AT_ONCE} events at {} ms", self.now);
             self.judge(Err(Violation {
                 invariant: "L4",
                 detail,
@@ -289,15 +290,14 @@ impl<P: Participant> World<P> {
         Some(None)
     }
 
-    /// What a node has on its way to others is lost.
+    /// Drops all messages in flight from a node.
     pub(super) fn silence(&mut self, slot: Slot) {
         self.queue.retain(|_, happening| {
             !matches!(**happening, Happening::Event { event: Event::Receive(from, ..), .. } if from == slot)
         });
     }
 
-    /// Forgets what is still planned of faults, orders that wait for the end of a pause included: only processes,
-    /// messages and writes go on.
+    /// Cancels all scheduled tasks, link faults and operator requests, including requests postponed by a pause.
     pub(super) fn forget_chores(&mut self) {
         self.queue.retain(|_, happening| {
             !matches!(
@@ -323,7 +323,7 @@ impl<P: Participant> World<P> {
         let now = node.clock.read(self.now);
         node.life = node.life.saturating_add(1);
         node.done = PersistSeq(0);
-        // A start may cut a damaged end.
+        // Starting may truncate a corrupt tail, which the oracle must treat as lost.
         let held: Vec<_> = if node.hit {
             P::chain(&node.disk.durable).iter().map(|link| link.id).collect()
         } else {
@@ -351,7 +351,7 @@ impl<P: Participant> World<P> {
         }
     }
 
-    /// A process dies.
+    /// Crashes the node's process, which ends its sessions and may lose unsynced writes.
     pub(super) fn crash(&mut self, slot: Slot) {
         self.read_again(slot);
         let all_lost = self.faults.amount(Fault::LostWrites);
@@ -380,7 +380,7 @@ impl<P: Participant> World<P> {
         self.judge(verdict);
     }
 
-    /// Ends a session; each side hears of it soon or never.
+    /// Ends a session. Each side is notified shortly afterwards or never.
     pub(super) fn end_session(&mut self, left: Slot, right: Slot) {
         let Some(session) = self.network.disconnect(left, right) else {
             return;
@@ -431,7 +431,7 @@ impl<P: Participant> World<P> {
     }
 }
 
-/// A node as the checkers see it, beside an oracle that is being changed.
+/// The checkers' view of a node. A free function, so that the oracle can be borrowed mutably at the same time.
 pub(super) fn view<P: Participant>(nodes: &BTreeMap<Slot, Node<P>>, slot: Slot) -> Option<View<'_>> {
     let node = nodes.get(&slot)?;
     Some(View {

@@ -1,4 +1,5 @@
-//! I16 what a quorum has signed in one view is final, for ever; I17 nobody signs two blocks in one place of one view.
+//! Checks of commit signatures. A block that a quorum signed in its own term is final (I16), and no node signs two
+//! blocks for one term and height (I17).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,29 +10,35 @@ use super::{Oracle, Verdict, View, holds, violation};
 use crate::block::Configuration;
 use crate::quorum;
 
-/// Everything that was ever signed.
+/// All commit signatures that any node has sent.
 #[derive(Debug, Default)]
 pub(super) struct Signed {
-    /// By whom, in which view, at which height: what.
+    /// The hash that was signed, by node, term and height.
     statements: BTreeMap<(Slot, Term, Height), Hash>,
-    /// Who signed a block, and whom it takes.
+    /// For each signed block, the configuration in effect there and the signers so far.
     signers: BTreeMap<BlockId, (Configuration, BTreeSet<Slot>)>,
-    /// What has a certificate.
+    /// The blocks that a quorum has signed.
     pub(super) certified: BTreeSet<BlockId>,
 }
 
 impl Oracle {
-    /// `node` tells that it signed `block` in `view`.
+    /// Checks and records that `node` sent a signature for `block` in term `view`.
     pub(super) fn signs(&mut self, node: View<'_>, view: Term, block: BlockId) -> Verdict {
         let slot = node.slot;
         if block.term != view {
-            // A majority that holds it proves nothing (figure 8).
-            return violation("I16", format!("{slot} signs {block} in view {view}"));
+            // A majority that stores a block of an earlier term does not make it final (figure 8 of the Raft paper).
+            return violation(
+                "I16",
+                format!("{slot} signed {block} in term {view}, which is not the block's term"),
+            );
         }
         let place = (slot, view, block.height);
         let first = *self.signed.statements.entry(place).or_insert(block.hash);
         if first != block.hash {
-            return violation("I17", format!("{slot} signs {block} after {first} in view {view}"));
+            return violation(
+                "I17",
+                format!("{slot} signed {block} after signing {first} at that height in term {view}"),
+            );
         }
         if !self.signed.signers.contains_key(&block) && holds(node.chain, block) {
             let members = self.in_force(node, block.height).clone();
@@ -47,15 +54,22 @@ impl Oracle {
         Ok(())
     }
 
-    /// I16: nothing else is final at its height, and every later leader has it.
+    /// I16: no other block is committed at the height of a certified block, and no later leader has another block
+    /// there.
     pub(super) fn certified_is_final(&self, block: BlockId) -> Verdict {
         let place = usize::try_from(block.height.get()).unwrap_or(usize::MAX);
         if let Some((link, _)) = self.committed.get(place).filter(|(link, _)| link.id != block) {
-            return violation("I16", format!("{block} is certified, final is {}", link.id));
+            return violation(
+                "I16",
+                format!("{block} is certified, but {} is committed at that height", link.id),
+            );
         }
         let mut later = self.led.iter().filter(|(term, _)| **term > block.term);
         if let Some((term, _)) = later.find(|(_, chain)| chain.get(place).is_some_and(|id| *id != block)) {
-            return violation("I16", format!("{block} is certified, term {term} has another"));
+            return violation(
+                "I16",
+                format!("{block} is certified, but the leader of term {term} has another block there"),
+            );
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! I2 log matching by hash, I15 every chain holds together from block 0 on.
+//! Checks of log matching (I2), and that every log is a hash chain from block 0 (I15).
 
 use quipu_crypto::id::{Slot, Term};
 
@@ -6,15 +6,14 @@ use super::{Oracle, Violation, broken};
 use crate::simulator::participant::Link;
 
 impl Oracle {
-    /// After every write: the blocks of `chain` that were not there before; `term` is the node's as that write left it.
-    ///
-    /// Answers whether blocks were cut.
+    /// Checks the blocks that a write added to `chain`, and returns whether the write truncated any. `term` is the
+    /// node's term after the write.
     ///
     /// # Errors
-    /// I2 or I15.
+    /// A violation of I2, I15, or for a membership block I11 or I12.
     pub fn after_write(&mut self, slot: Slot, term: Term, chain: &[Link]) -> Result<bool, Violation> {
         let seen = self.nodes.entry(slot).or_default();
-        // Equal hash means equal prefix, so the walk down ends at the first block that was there before.
+        // Equal hashes imply equal prefixes, so the search stops at the highest unchanged block.
         let mut same = seen.chain.len().min(chain.len());
         while same > 0 {
             let (old, new) = (
@@ -36,7 +35,10 @@ impl Oracle {
                 let (above, below) = (link.id, parent.id);
                 let linked = link.previous == below.hash;
                 if !linked || above.height != below.height.next() || above.term < below.term {
-                    return Err(broken("I15", format!("{slot}: {above} does not stand on {below}")));
+                    return Err(broken(
+                        "I15",
+                        format!("{slot}: {above} is not a valid child of {below}"),
+                    ));
                 }
             }
             let first = *self
@@ -46,7 +48,10 @@ impl Oracle {
             if first != link.id.hash {
                 return Err(broken(
                     "I2",
-                    format!("{slot} holds {}, another has {first} there", link.id),
+                    format!(
+                        "{slot} has {}, but {first} was seen at the same height and term",
+                        link.id
+                    ),
                 ));
             }
             seen.chain.push((link.id, term));

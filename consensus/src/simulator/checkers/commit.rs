@@ -1,5 +1,9 @@
-//! I4 I5 one final chain, I6 durable on a quorum, I7 no counting of older terms, I9 commit only rises, I13 I14
-//! requests are final where a client was told, and once.
+//! Checks of commits.
+//!
+//! - There is a single committed chain (I4, I5), and it is durable on a quorum (I6).
+//! - A leader commits only through a block of its own term (I7).
+//! - A node's commit height never decreases (I9).
+//! - A request commits at most once, at the position reported to the client (I13, I14).
 
 use quipu_crypto::id::{BlockId, Height, Slot};
 
@@ -9,12 +13,11 @@ use crate::engine::{Role, Status};
 use crate::quorum;
 
 impl Oracle {
-    /// A node says that everything up to `upto` is committed.
-    ///
-    /// Answers whether blocks of older terms became final with it.
+    /// Checks a node's report that everything up to `upto` is committed. Returns whether this newly committed any
+    /// blocks of earlier terms.
     ///
     /// # Errors
-    /// I4, I6, I7, I14.
+    /// A violation of I4, I6, I7, I14 or I16.
     pub fn committed<'a>(
         &mut self,
         node: View<'a>,
@@ -24,18 +27,21 @@ impl Oracle {
         if !holds(node.chain, upto) {
             return Err(broken(
                 "I4",
-                format!("{} commits {upto}, which is not in its chain", node.slot),
+                format!("{} committed {upto}, which is not in its log", node.slot),
             ));
         }
         let known = self.final_height().min(upto.height);
-        // One block below `upto` is enough: equal hash means equal prefix.
+        // Comparing the highest common height is enough, because equal hashes imply equal prefixes.
         let agreed = self.committed.get(usize::try_from(known.get()).unwrap_or(usize::MAX));
         if let (Some((ours, _)), Some(theirs)) = (agreed, at(node.chain, known))
             && ours.id != theirs.id
         {
             return Err(broken(
                 "I4",
-                format!("{} commits {}, final is {}", node.slot, theirs.id, ours.id),
+                format!(
+                    "{} committed {}, but {} is already committed at that height",
+                    node.slot, theirs.id, ours.id
+                ),
             ));
         }
         if upto.height <= self.final_height() && !self.committed.is_empty() {
@@ -69,17 +75,27 @@ impl Oracle {
         Ok(older)
     }
 
-    /// The very first commit of a block: by a leader, of its own term, durable on a quorum of the disks.
+    /// Checks the first commit of a block anywhere: it must be by the leader of the block's term, and durable on a
+    /// quorum.
     fn first_commit<'a>(&self, node: View<'a>, upto: BlockId, all: &dyn Fn(Slot) -> Option<View<'a>>) -> Verdict {
         let leads = node.status.filter(|status| status.role == Role::Leader);
         if leads.is_none_or(|status| status.term != upto.term) {
             let status = node.status.map(|status| (status.role, status.term));
-            return violation("I7", format!("{} {status:?} is the first to commit {upto}", node.slot));
+            return violation(
+                "I7",
+                format!(
+                    "{} {status:?} was first to commit {upto}, but does not lead its term",
+                    node.slot
+                ),
+            );
         }
         let durable = |slot| self.forgot_block(slot, upto) || all(slot).is_some_and(|other| holds(other.durable, upto));
         let mut members = self.since(node, upto.height);
         if !members.any(|members| quorum::reached(members, durable)) {
-            return violation("I6", format!("{} commits {upto}, durable on too few", node.slot));
+            return violation(
+                "I6",
+                format!("{} committed {upto}, which is not durable on a quorum", node.slot),
+            );
         }
         Ok(())
     }
@@ -98,45 +114,51 @@ impl Oracle {
         found.unwrap_or(&self.members)
     }
 
-    /// I9: in memory the commit height never falls, and it lies within the chain. I5: it lies on the final chain, be it
-    /// only remembered from before a restart.
+    /// I9: within one process, the commit height never decreases and stays within the log. I5: the committed block is
+    /// on the committed chain, even if it was restored after a restart.
     pub(super) fn commit_within_chain(&mut self, node: View<'_>, status: &Status) -> Verdict {
         let seen = self.nodes.entry(node.slot).or_default();
         let before = std::mem::replace(&mut seen.commit, status.commit.height);
         let (commit, tip, durable) = (status.commit, status.tip, status.durable);
         if commit.height < before {
-            return violation("I9", format!("{}: commit fell from {before} to {commit}", node.slot));
+            return violation(
+                "I9",
+                format!("{}: commit height decreased from {before} to {commit}", node.slot),
+            );
         }
         if !holds(node.chain, commit) || !holds(node.chain, tip) || !holds(node.durable, durable) {
             return violation(
                 "I9",
                 format!(
-                    "{}: commit {commit}, tip {tip}, durable {durable} are not its chain",
+                    "{}: one of commit {commit}, tip {tip} and durable {durable} is not in its log",
                     node.slot
                 ),
             );
         }
-        // A commit of this very step is judged when its effect is performed.
+        // A block first committed in this step is checked later, when the commit effect is processed.
         let place = usize::try_from(commit.height.get()).unwrap_or(usize::MAX);
         if let Some((link, _)) = self.committed.get(place)
             && link.id != commit
         {
-            return violation("I5", format!("{}: commit is {commit}, final is {}", node.slot, link.id));
+            return violation(
+                "I5",
+                format!("{}: commit is {commit}, but {} is committed there", node.slot, link.id),
+            );
         }
         Ok(())
     }
 
-    /// I13: what a client was told is final, exactly there.
+    /// Checks that a request acknowledged to a client is committed in the reported block.
     ///
     /// # Errors
-    /// I13.
+    /// A violation of I13.
     pub fn acknowledged(&self, slot: Slot, request: u64, id: BlockId) -> Verdict {
         let height = usize::try_from(id.height.get()).unwrap_or(usize::MAX);
         let final_there = self.committed.get(height).is_some_and(|(link, _)| link.id == id);
         if !final_there || self.requests.get(&request) != Some(&id.height) {
             return violation(
                 "I13",
-                format!("{slot} acknowledges request {request} in {id}, which is not final"),
+                format!("{slot} acknowledged request {request} in {id}, but it is not committed there"),
             );
         }
         Ok(())

@@ -1,5 +1,8 @@
-//! I1 one leader a term, elected by a quorum, I3 a leader has everything committed before its term, I8 one vote a term
-//! on disk; of I16 that a leader has what was certified before its term.
+//! Checks of elections.
+//!
+//! - Each term has at most one leader, elected by a quorum (I1).
+//! - A leader has every block that was committed (I3) or certified (I16) in an earlier term.
+//! - A node stores at most one vote per term (I8).
 
 use super::{Oracle, Verdict, View, holds, violation};
 use crate::engine::Status;
@@ -7,7 +10,7 @@ use crate::output::VoteRecord;
 use crate::quorum;
 
 impl Oracle {
-    /// I8: on disk the term never falls, and the vote of a term never changes.
+    /// I8: the stored term never decreases, and the stored vote of a term never changes.
     pub(super) fn one_vote_a_term_on_disk(&mut self, node: View<'_>) -> Verdict {
         let seen = self.nodes.entry(node.slot).or_default();
         let before = std::mem::replace(&mut seen.vote, node.vote);
@@ -21,7 +24,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// I1, and at the moment of the win I3 and I16.
+    /// Checks I1, I3 and I16 when a node first appears as the leader of a term.
     pub(super) fn one_leader_a_term(&mut self, node: View<'_>, status: &Status) -> Verdict {
         let seen = self.nodes.entry(node.slot).or_default();
         if seen.leads == Some(status.term) {
@@ -56,7 +59,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// I3: also what an earlier leader commits when this one has won already, by answers that were on their way.
+    /// I3, checked on every step: delayed acknowledgements can let an earlier leader commit after this one was elected.
     pub(super) fn leads_with_all_that_is_final(&mut self, node: View<'_>, status: &Status) -> Verdict {
         let seen = self.nodes.entry(node.slot).or_default();
         let compared = std::mem::replace(&mut seen.compared, self.committed.len());

@@ -1,4 +1,5 @@
-//! I19 equal stores at equal executed height; of I9 the half below the commit: executed <= commit, executed <= durable.
+//! Checks of execution. Nodes have the same state at the same executed height (I19). That height never decreases, and
+//! never exceeds the commit height or the durable height (I9).
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot};
@@ -7,10 +8,10 @@ use super::{Oracle, Verdict, violation};
 use crate::engine::Status;
 
 impl Oracle {
-    /// After every step: up to where a process has executed, and the digest of what came of it.
+    /// Checks a process's executed height and state digest after a step.
     ///
     /// # Errors
-    /// I9 or I19.
+    /// A violation of I9 or I19.
     pub fn executed(&mut self, slot: Slot, status: &Status, state: Option<(Height, Hash)>) -> Verdict {
         let Some((height, digest)) = state else { return Ok(()) };
         let seen = self.nodes.entry(slot).or_default();
@@ -29,7 +30,7 @@ impl Oracle {
         if first != digest {
             return violation(
                 "I19",
-                format!("{slot} comes to {digest} at {height}, another to {first}"),
+                format!("{slot} computed {digest} at height {height}, but another node computed {first}"),
             );
         }
         Ok(())

@@ -1,21 +1,22 @@
-//! What a disk that breaks the word of a sync changes: of the node itself everything may be judged anew; of what it
-//! told the others nothing.
+//! How the checks adapt when a disk loses synced writes.
 //!
-//! Votes, acknowledgements and commits stay as they were: a node that forgot them must not give them again otherwise
-//! (I8, D-10), and what is final stays final (I3, I4). Only a candidacy that was not won, in a term that the disk
-//! does not know any more, is void: it died with its process, the vote in it counted for nobody else, and nobody but
-//! peers who wrote down that they heard of it could remind the node of it. A block that it held counts as held where a
-//! leader may count an acknowledgement that was true when it was given.
+//! The oracle resets its record of that node's disk, but not of what the node sent. Its votes and acknowledgements
+//! still bind it (I8, D-10), and committed blocks stay committed (I3, I4). A lost block still counts as stored, because
+//! a leader may count an acknowledgement that was true when it was sent.
+//!
+//! The one exception is a node's vote for itself in an election that it did not win, if the disk has lost that term.
+//! The campaign ended with its process and the vote helped no other node, so the oracle discards it. Only peers that
+//! happened to record the campaign could remind the node of it.
 
 use quipu_crypto::id::{BlockId, Slot, Term};
 
 use super::{Oracle, Verdict, View, holds};
 
 impl Oracle {
-    /// The disk of `node`, which held the blocks `before`, was struck.
+    /// Records that a fault has changed the disk of `node`, which previously had the blocks `before`.
     ///
     /// # Errors
-    /// I2 or I15, in what is left.
+    /// A violation of I2 or I15 in the remaining log.
     pub fn forgot(&mut self, node: View<'_>, before: &[BlockId]) -> Verdict {
         let seen = self.nodes.entry(node.slot).or_default();
         seen.latest = seen.latest.max(seen.vote.term);
@@ -31,12 +32,12 @@ impl Oracle {
         Ok(())
     }
 
-    /// Whether `slot` was in a later term once, though its disk may have forgotten it.
+    /// Whether `slot` had reached a term after `term` before its disk lost writes.
     pub(super) fn has_moved_on(&self, slot: Slot, term: Term) -> bool {
         self.nodes.get(&slot).is_some_and(|seen| seen.latest > term)
     }
 
-    /// Whether the disk of `slot` had that block and forgot it.
+    /// Whether the disk of `slot` once had block `id` and lost it to a fault.
     pub(super) fn forgot_block(&self, slot: Slot, id: BlockId) -> bool {
         self.nodes.get(&slot).is_some_and(|seen| seen.forgotten.contains(&id))
     }

@@ -1,5 +1,8 @@
-//! I11 one change of members at a time, and the members in force follow from the chain; I12 quorums of neighbouring
-//! memberships share a voter; of M-7 that a leader that has left itself out adds nothing.
+//! Checks of membership changes.
+//!
+//! - Only one change is uncommitted at a time, and a node uses the last configuration in its log (I11).
+//! - Quorums of consecutive configurations intersect (I12).
+//! - A leader that has removed itself proposes nothing more (M-7).
 
 use std::collections::BTreeSet;
 
@@ -12,13 +15,13 @@ use crate::quorum;
 use crate::simulator::participant::Link;
 
 impl Oracle {
-    /// What is in force at the end of the chain of `node`.
+    /// The configuration in effect at the tip of `node`'s log.
     #[must_use]
     pub fn last_configuration<'a>(&'a self, node: View<'a>) -> &'a Configuration {
         self.in_force(node, Height::MAX)
     }
 
-    /// What is in force on the final chain.
+    /// The last committed configuration.
     #[must_use]
     pub fn final_configuration(&self) -> &Configuration {
         if !self.membership_changed {
@@ -29,7 +32,7 @@ impl Oracle {
         last.unwrap_or(&self.members)
     }
 
-    /// Every configuration that a decision about `height` may rest on: the one in force there, and those after it.
+    /// The configurations under which `height` may commit: the one in effect there, and all later ones in the log.
     pub(super) fn since<'a>(&'a self, node: View<'a>, height: Height) -> impl Iterator<Item = &'a Configuration> {
         let after = usize::try_from(height.get()).unwrap_or(usize::MAX).saturating_add(1);
         let changed = self.membership_changed;
@@ -37,7 +40,7 @@ impl Oracle {
         std::iter::once(self.in_force(node, height)).chain(later.filter_map(|link| link.configuration.as_ref()))
     }
 
-    /// `slot` has taken the membership block at `place` of `chain`.
+    /// Checks I11 and I12 for the membership block that `slot` has appended at index `place` of `chain`.
     pub(super) fn follows_on_members(&self, slot: Slot, chain: &[Link], place: usize) -> Verdict {
         let Some(link) = chain.get(place) else { return Ok(()) };
         let mut below = chain.iter().take(place).rev();
@@ -45,17 +48,24 @@ impl Oracle {
         let uncommitted = before.filter(|before| before.id.height > self.final_height());
         if let Some(before) = uncommitted {
             let (one, two) = (before.id, link.id);
-            return violation("I11", format!("{slot} has {two} after {one}, which is not final"));
+            return violation(
+                "I11",
+                format!("{slot} appended membership block {two} before {one} was committed"),
+            );
         }
         let members = before.and_then(|before| before.configuration.as_ref());
         let members = members.unwrap_or(&self.members);
         if let Some(next) = link.configuration.as_ref().filter(|next| !share_voters(members, next)) {
-            return violation("I12", format!("{slot}: {next:?} need not hear of {members:?}"));
+            return violation(
+                "I12",
+                format!("{slot}: quorums of {next:?} and {members:?} can be disjoint"),
+            );
         }
         Ok(())
     }
 
-    /// I11, and M-7 of a leader.
+    /// Checks that a node uses the last configuration in its log (I11), and that a removed leader proposes nothing
+    /// (M-7).
     pub(super) fn membership_follows(&self, node: View<'_>, status: &Status) -> Verdict {
         if !self.membership_changed {
             return Ok(());
@@ -65,20 +75,26 @@ impl Oracle {
         let height = last.map_or(Height::ZERO, |link| link.id.height);
         if status.membership != height {
             let said = status.membership;
-            return violation("I11", format!("{} follows {said}, its chain {height}", node.slot));
+            return violation(
+                "I11",
+                format!("{} uses membership {said}, but its log has {height}", node.slot),
+            );
         }
         let members = last.and_then(|link| link.configuration.as_ref());
         let left = members.is_some_and(|members| !members.votes(node.slot));
         let adds = status.tip.term == status.term && status.tip.height > height;
         if status.role == Role::Leader && adds && left {
-            return violation("M-7", format!("{} proposes {}, though it left", node.slot, status.tip));
+            return violation(
+                "M-7",
+                format!("{} proposed {} after removing itself", node.slot, status.tip),
+            );
         }
         Ok(())
     }
 }
 
-/// Whether every quorum of one configuration shares a voter with every one of the other: no set of voters is a quorum
-/// of the one while the rest is one of the other.
+/// Whether all quorums of the two configurations intersect: no set of voters is a quorum of one while its complement is
+/// a quorum of the other.
 fn share_voters(one: &Configuration, other: &Configuration) -> bool {
     let sets = [&one.voters, &one.outgoing, &other.voters, &other.outgoing];
     let all: BTreeSet<Slot> = sets.into_iter().flatten().copied().collect();

@@ -1,5 +1,8 @@
-//! I20 no message leaves before what it promises is durable; of I8 the half that the others see: one grant a term; of
-//! I10 the half that leaves the follower: only blocks of its leader are acknowledged.
+//! Checks of outgoing messages.
+//!
+//! - No message is sent before the writes that it depends on are durable (I20).
+//! - A node sends at most one vote per term (I8).
+//! - A follower acknowledges only blocks of its leader (I10).
 
 use quipu_crypto::id::{BlockId, Slot, Term};
 
@@ -7,10 +10,10 @@ use super::{Oracle, Verdict, View, holds, violation};
 use crate::simulator::participant::Claim;
 
 impl Oracle {
-    /// A message leaves `node` for `to`.
+    /// Checks a message that `node` sends to `to` against the sender's disk.
     ///
     /// # Errors
-    /// I8 or I20.
+    /// A violation of I8, I10, I16, I17 or I20.
     pub fn leaves(&mut self, node: View<'_>, to: Slot, claim: Claim) -> Verdict {
         let vote = node.vote;
         let kept = match claim {
@@ -27,7 +30,10 @@ impl Oracle {
         if !kept {
             return violation(
                 "I20",
-                format!("{} tells {to} {claim:?}, its disk has {vote:?}", node.slot),
+                format!(
+                    "{} sent {to} {claim:?} before it was durable; its disk has {vote:?}",
+                    node.slot
+                ),
             );
         }
         if let Claim::Accepted(term, id) = claim {
@@ -47,19 +53,19 @@ impl Oracle {
             if first != node.slot {
                 return violation(
                     "I8",
-                    format!("{} stands in term {term}, it voted for {first}", node.slot),
+                    format!("{} campaigns in term {term}, but voted for {first}", node.slot),
                 );
             }
         }
         Ok(())
     }
 
-    /// Whether a node that has moved on held `id` in `term`, be it that it has cut it since, in one sync with the
-    /// append.
+    /// Whether a node that is now in a later term had `id` in `term`. It may have truncated the block since, even under
+    /// the same fsync as the append.
     ///
-    /// Then it may still say so: its record of a later term is durable, and so is or was all that it wrote before (one
-    /// queue, P10). Every vote after the append was weighed against a chain with the block in it (P8): whoever was
-    /// elected without the block proves that no quorum held it in `term`, so the answer can commit nothing that is cut.
+    /// Such a node may still send the acknowledgement. Its later term is durable, so all earlier writes completed too
+    /// (P10). Every vote after the append compared logs with the block included (P8). If a leader was elected without
+    /// the block, no quorum had it in `term`, so the acknowledgement cannot commit a truncated block.
     fn was_held(&self, slot: Slot, term: Term, id: BlockId) -> bool {
         let Some(seen) = self.nodes.get(&slot) else {
             return false;
@@ -73,14 +79,14 @@ impl Oracle {
         holds || seen.cut.iter().any(held)
     }
 
-    /// I10 on its way: what is acknowledged in a term is a block of the leader of that term, and is said to it alone.
+    /// I10: an acknowledgement goes only to the leader of its term, and only for a block of that leader's log.
     fn of_the_leader(&mut self, slot: Slot, to: Slot, term: Term, id: BlockId) -> Verdict {
         let place = usize::try_from(id.height.get()).unwrap_or(usize::MAX);
         let has = self.led.get(&term).and_then(|chain| chain.get(place)) == Some(&id);
         if !has || self.leaders.get(&term) != Some(&to) {
             return violation(
                 "I10",
-                format!("{slot} acknowledges {id} to {to}, whose chain in term {term} has no such block"),
+                format!("{slot} acknowledged {id} to {to}, which did not lead term {term} with that block"),
             );
         }
         let most = self.accepted.entry((slot, term)).or_default();

@@ -1,10 +1,7 @@
-//! Keeps the oracle: what the whole network has ever done, and the invariants held against it after every step.
+//! The oracle, which records the history of the whole cluster and checks the safety invariants after every step.
 //!
-//! Invariant: the oracle believes disks, not claims; it only reads, so a run with and without it is the same.
-//! The invariant codes are defined in `docs/consensus.md`, "Safety invariants". The checks are in these modules:
-//! I1 I3 I8 in `election`, I2 I15 in `chain`, I4-I7 I9 I13 I14 in `commit`,
-//! I10 in `progress`, I11 I12 in `membership`, I16 I17 in `certificate`, I20 in `message`, I18 in `read`, I19 and the
-//! other half of I9 in `execution`; `forgetting` says what a disk that breaks its word changes.
+//! The oracle inspects the simulated disks instead of trusting what nodes report. It only observes, so it does not
+//! affect the run. The invariant codes are defined in `docs/consensus.md`, "Safety invariants".
 
 mod certificate;
 mod chain;
@@ -27,91 +24,92 @@ use crate::block::Configuration;
 use crate::engine::{Role, Status};
 use crate::output::VoteRecord;
 
-/// An invariant that does not hold.
+/// A violation of an invariant or of another checked rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The code of the violated invariant, as defined in `docs/consensus.md`, "Codes".
     pub invariant: &'static str,
-    /// What was found.
+    /// A description of what the checker observed.
     pub detail: String,
 }
 
-/// What a check answers.
+/// The result of a check.
 pub type Verdict = Result<(), Violation>;
 
-/// A node as the checkers see it.
+/// The state of one node, as the checkers see it.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
-    /// Which.
+    /// The node's slot.
     pub slot: Slot,
-    /// What its engine says of itself; `None` while it is down.
+    /// The status of its engine, or `None` while the node is down.
     pub status: Option<&'a Status>,
-    /// Its chain as it reads it back, writes in flight included.
+    /// Its log, including writes that are still in flight.
     pub chain: &'a [Link],
-    /// Its chain as a crash would leave it.
+    /// The log that is certain to survive a crash.
     pub durable: &'a [Link],
-    /// Its vote record as a crash would leave it.
+    /// Its durable term and vote.
     pub vote: VoteRecord,
-    /// The last start that it has claimed, as a crash would leave it.
+    /// Its durable start number.
     pub starts: u64,
 }
 
-/// Everything that ever happened, as far as an invariant needs it.
+/// The history of a cluster, as far as the invariant checks need it.
 #[derive(Debug, Default)]
 pub struct Oracle {
-    /// In force at block 0.
+    /// The genesis configuration.
     members: Configuration,
-    /// Who led in each term.
+    /// The leader of each term.
     leaders: BTreeMap<Term, Slot>,
-    /// Hash of every block that ever was in a chain.
+    /// The hash of every block that has been in any log.
     blocks: BTreeMap<(Height, Term), Hash>,
-    /// The final chain, and the term in which each block of it was committed.
+    /// The committed chain, with the term in which each block was committed.
     committed: Vec<(Link, Term)>,
-    /// Where each client request is in it.
+    /// The height at which each client request was committed.
     requests: BTreeMap<u64, Height>,
-    /// Every vote that left a node.
+    /// Every vote that was sent, by voter and term.
     votes: BTreeMap<(Slot, Term), Slot>,
-    /// The chain of the leader of each term, as it was at the last look: it only grows while the term lasts.
+    /// The log of each term's leader when last observed. It only grows during the term.
     led: BTreeMap<Term, Vec<BlockId>>,
     /// The greatest height that each node ever acknowledged in a term.
     accepted: BTreeMap<(Slot, Term), Height>,
-    /// Below which height no answer to a read may be.
+    /// For each pending read, the commit height when it began. It must not be served from a lower height.
     reads: BTreeMap<u64, Height>,
-    /// What executing a height must give, as the first to do so found it.
+    /// The state digest at each height, from the first node that executed it.
     executed: BTreeMap<Height, Hash>,
     signed: certificate::Signed,
-    /// Whether any chain ever had a membership block.
+    /// Whether any log has ever had a membership block.
     membership_changed: bool,
     nodes: BTreeMap<Slot, Seen>,
 }
 
-/// What was last seen of a node.
+/// The oracle's record of one node.
 #[derive(Debug, Default)]
 struct Seen {
-    /// Each block, and the term that the node was in when it took it.
+    /// Each block of the node's log, with the term in which the node appended it.
     chain: Vec<(BlockId, Term)>,
-    /// Blocks that this process has cut: in which term it took each, and in which it cut it.
+    /// The blocks that this process truncated, with the terms in which it appended and truncated each.
     cut: Vec<(BlockId, Term, Term)>,
-    /// Blocks that its disk had and forgot without being asked to.
+    /// The blocks that its disk lost to a fault.
     forgotten: BTreeSet<BlockId>,
-    /// The latest term that it was in before its disk forgot.
+    /// The highest term that it reached before its disk lost writes.
     latest: Term,
     commit: Height,
     executed: Height,
     vote: VoteRecord,
     leads: Option<Term>,
-    /// How much of the final chain was held against it since it leads.
+    /// How many committed blocks have been checked against its log since it became leader.
     compared: usize,
 }
 
 impl Oracle {
-    /// Whether a majority of all nodes is a quorum: not while joint, nor where some only listen.
+    /// Whether the genesis configuration is neither joint nor has learners, so that any majority of the nodes is a
+    /// quorum.
     #[must_use]
     pub fn is_plain(&self) -> bool {
         self.members.outgoing.is_empty() && self.members.learners.is_empty()
     }
 
-    /// An oracle of a network of `members` that has done nothing yet.
+    /// Creates an oracle for a new cluster with the configuration `members`.
     #[must_use]
     pub fn new(members: Configuration) -> Self {
         Self {
@@ -120,7 +118,7 @@ impl Oracle {
         }
     }
 
-    /// How many heights are final.
+    /// The highest height that any node has committed.
     #[must_use]
     pub fn final_height(&self) -> Height {
         self.committed.last().map_or(Height::ZERO, |(link, _)| link.id.height)
@@ -132,7 +130,7 @@ impl Oracle {
         self.leaders.len()
     }
 
-    /// A node came back: what was only in its memory begins anew.
+    /// Resets the record of a node's volatile state after a restart.
     pub fn restarted(&mut self, slot: Slot) {
         let seen = self.nodes.entry(slot).or_default();
         seen.commit = Height::ZERO;
@@ -141,10 +139,10 @@ impl Oracle {
         seen.cut.clear();
     }
 
-    /// After every step of `node`.
+    /// Checks the invariants after a step of `node`.
     ///
     /// # Errors
-    /// The first invariant that does not hold.
+    /// The first violation found.
     pub fn after_step<'a>(&mut self, node: View<'a>, all: &dyn Fn(Slot) -> Option<View<'a>>) -> Verdict {
         self.one_vote_a_term_on_disk(node)?;
         let Some(status) = node.status else { return Ok(()) };
@@ -176,61 +174,61 @@ fn at(chain: &[Link], height: Height) -> Option<&Link> {
     usize::try_from(height.get()).ok().and_then(|height| chain.get(height))
 }
 
-/// Whether a chain holds that block.
+/// Whether `chain` contains block `id`.
 fn holds(chain: &[Link], id: BlockId) -> bool {
     at(chain, id.height).is_some_and(|link| link.id == id)
 }
 
-/// What an invariant means, for a reader of a violation.
+/// A one-line explanation of a violation code, or an empty string for an unknown code.
 #[must_use]
 pub fn meaning(invariant: &str) -> &'static str {
     match invariant {
-        "I1" => "at most one leader in a term, and a quorum has voted for it",
-        "I2" => "one block for a height and a term: equal hash, equal prefix",
-        "I3" => "a leader has everything that was committed in an earlier term",
+        "I1" => "each term has at most one leader, and a quorum voted for it",
+        "I2" => "two blocks with the same height and term have the same hash and ancestors",
+        "I3" => "a leader has every block committed in an earlier term",
         "I4" => "all nodes commit the same block at a height",
-        "I5" => "what was committed stays so, over restarts",
-        "I6" => "what is committed is durable on a quorum of the disks",
-        "I7" => "only a block of the leader's own term is committed by counting",
-        "I8" => "on a disk the term never falls, and a term has one vote",
-        "I9" => "executed <= commit <= chain, executed <= durable, and none of them falls",
-        "I10" => "what a leader believes of a peer was acknowledged, and is durable there",
-        "I11" => "one change of members at a time, in force as the chain says",
-        "I12" => "every two quorums of neighbouring memberships share a voter",
-        "I13" => "what a client was told is final, exactly there",
-        "I14" => "a request is committed once",
-        "I15" => "a chain holds together from block 0 on",
-        "I16" => "what a quorum signed in one view is final",
-        "I17" => "no node signs two blocks in one place of one view",
-        "I18" => "a read sees what was final when it was asked",
-        "I19" => "equal stores at equal executed height",
-        "I20" => "no message leaves before what it promises is durable",
-        "C-2r" => "a refusal confirms a read only where its node takes part in that very term",
-        "C-7r" => "whoever waits for a read is told",
-        "D-8" => "a full disk gets no blocks",
-        "D-9" => "a leader whose disk stays behind the others hands over",
-        "D-10" => "who may have forgotten a promise takes no part until it has all again",
-        "H-1" => "two blocks where one can be: whoever shows that is neither followed nor voted for",
-        "H-5" => "a node signs only above what it signed, or the same again",
-        "H-9" => "what comes over an ended session changes nothing",
-        "M-7" => "a leader that is no member any more proposes nothing",
-        "P-6" => "a leader stays where a quorum gets on",
-        "P9" => "after a failed write nothing comes but the end",
-        "R-1" => "the first block of a term opens it, and no other does",
-        "R-7" => "what is new waits for nobody who has got all before it",
-        "R-13" => "what was lost on its way is sent again",
-        "R-14" => "a leader sends a peer only what it does not know to be there",
-        "R-16" => "a leader goes on from the last block that both have",
-        "R-18" => "a damaged block is replaced by that block alone",
-        "V-6" => "no vote for a chain that is worse than the own",
-        "V-10" => "no vote while a leader lives",
-        "V-12" => "a transfer is ordered by the leader, and has an end",
-        "L1" => "a healed network has a leader within three election timeouts",
-        "L2" => "in a healed network all nodes end at one height",
+        "I5" => "a committed block never changes, even across restarts",
+        "I6" => "a block commits only when it is durable on a quorum",
+        "I7" => "only a block of the leader's own term commits by counting replicas",
+        "I8" => "the stored term never decreases, and a node votes at most once per term",
+        "I9" => "executed <= commit <= tip and executed <= durable; commit and executed never decrease",
+        "I10" => "a peer's match index was acknowledged by that peer and is durable there",
+        "I11" => "at most one membership block is uncommitted, and the last one in the log applies",
+        "I12" => "quorums of consecutive configurations intersect",
+        "I13" => "an acknowledged write is committed at the reported position",
+        "I14" => "a request commits at most once",
+        "I15" => "every log is a hash chain from block 0",
+        "I16" => "a block signed by a quorum in its own term is final",
+        "I17" => "no node signs two blocks for the same term and height",
+        "I18" => "a read sees everything that was committed when it began",
+        "I19" => "nodes that have executed the same height have the same state",
+        "I20" => "no message is sent before the writes that it depends on are durable",
+        "C-2r" => "a rejection confirms a read only if its sender is active in the leader's term",
+        "C-7r" => "every read gets a response",
+        "D-8" => "no blocks are appended to a full disk",
+        "D-9" => "a leader with a persistently slow disk transfers leadership",
+        "D-10" => "a node that may have lost writes stays inactive until it has recovered",
+        "H-1" => "a peer that presents a conflicting block is neither followed nor voted for",
+        "H-5" => "a node repeats its last signature or signs a later block",
+        "H-9" => "messages from an ended session have no effect",
+        "M-7" => "a leader that has removed itself proposes nothing",
+        "P-6" => "a leader does not step down while a quorum is making progress",
+        "P9" => "the engine halts after a failed write",
+        "R-1" => "every term starts with exactly one opening block",
+        "R-7" => "new blocks are sent without delay to a follower that has all earlier ones",
+        "R-13" => "blocks lost in transit are sent again",
+        "R-14" => "the next index stays above the match index",
+        "R-16" => "a leader continues from the last common block",
+        "R-18" => "a corrupt block is replaced only by an intact copy of itself",
+        "V-6" => "no vote is granted to a candidate whose log is behind the voter's",
+        "V-10" => "no vote is granted while the leader is alive",
+        "V-12" => "only the leader starts a leadership transfer, and every transfer ends",
+        "L1" => "a healed network elects a leader within three election timeouts",
+        "L2" => "all nodes of a healed network converge on one commit height",
         "L3" => "a healed network acknowledges writes",
-        "L4" => "nothing piles up",
-        "L5" => "at most one election in a healed minute",
-        "halt" => "no engine finds its own state broken",
+        "L4" => "queues, bytes in flight and message exchanges stay bounded",
+        "L5" => "a healed network with a leader holds at most one more election",
+        "halt" => "no engine halts on a violated internal invariant",
         _ => "",
     }
 }

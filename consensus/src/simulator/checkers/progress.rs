@@ -1,4 +1,4 @@
-//! I10 what a leader believes to be durable at a peer is durable there, and the same block.
+//! Checks of the leader's match index: the peer has acknowledged that block and has it on disk (I10).
 
 use quipu_crypto::id::{Height, Slot};
 
@@ -6,14 +6,15 @@ use super::{Oracle, Verdict, View, at, holds, violation};
 use crate::engine::Status;
 
 impl Oracle {
-    /// What a leader has is what can be acknowledged to it. It appends only, so the list grows and never changes.
+    /// Records the leader's log, which acknowledgements are checked against. A leader only appends, so the record only
+    /// grows.
     pub(super) fn leads_with(&mut self, node: View<'_>, status: &Status) {
         let led = self.led.entry(status.term).or_default();
         led.extend(node.chain.iter().skip(led.len()).map(|link| link.id));
     }
 
-    /// I10: a leader believes of a peer no more than that peer has acknowledged in this very term, and sends it
-    /// nothing at or below that.
+    /// Checks that the match index does not exceed what the peer acknowledged in this term (I10, R-7), and that the
+    /// next index is above it.
     pub(super) fn matched_is_acknowledged(&self, node: View<'_>, status: &Status) -> Verdict {
         for (slot, peer) in &status.peers {
             let said = self
@@ -25,21 +26,27 @@ impl Oracle {
                 let matched = peer.matched;
                 return violation(
                     "I10",
-                    format!("{} believes {slot} to hold {matched}, it said {said}", node.slot),
+                    format!(
+                        "{} has match index {matched} for {slot}, which acknowledged only {said}",
+                        node.slot
+                    ),
                 );
             }
             if peer.next <= peer.matched {
                 return violation(
                     "R-14",
-                    format!("{} sends {slot} {} after {}", node.slot, peer.next, peer.matched),
+                    format!(
+                        "{} has for {slot} next index {} and match index {}",
+                        node.slot, peer.next, peer.matched
+                    ),
                 );
             }
         }
         Ok(())
     }
 
-    /// I10. A peer that has moved on to a later term may have cut lawfully what it acknowledged in this one; one whose
-    /// disk has forgotten it cannot know.
+    /// I10: the matched block is durable on the peer. A peer in a later term is skipped, because it may have truncated
+    /// the block legitimately. So is a block lost to a disk fault, which the leader cannot know about.
     pub(super) fn matched_is_durable<'a>(
         &self,
         node: View<'a>,
@@ -52,10 +59,19 @@ impl Oracle {
                 continue;
             };
             let Some(link) = at(node.chain, peer.matched) else {
-                return violation("I10", format!("{} believes {slot} to hold {}", node.slot, peer.matched));
+                return violation(
+                    "I10",
+                    format!("{} matched {slot} at {}, beyond its own log", node.slot, peer.matched),
+                );
             };
             if !holds(other.durable, link.id) && !self.forgot_block(*slot, link.id) {
-                return violation("I10", format!("{} believes {slot} to hold {}", node.slot, link.id));
+                return violation(
+                    "I10",
+                    format!(
+                        "{} matched {slot} at {}, which is not durable there",
+                        node.slot, link.id
+                    ),
+                );
             }
         }
         Ok(())

@@ -1,25 +1,25 @@
-//! I18 a read sees at least what was final when it was asked.
+//! The check that a linearizable read sees everything that was committed when it began (I18).
 
 use quipu_crypto::id::{Height, Slot};
 
 use super::{Oracle, Verdict, violation};
 
 impl Oracle {
-    /// A client asks.
+    /// Records the commit height at which a client's read begins.
     pub fn read_asked(&mut self, ticket: u64) {
         self.reads.insert(ticket, self.final_height());
     }
 
-    /// It is answered from `height`.
+    /// Checks a read that `slot` serves from `height`.
     ///
     /// # Errors
-    /// I18.
+    /// A violation of I18.
     pub fn read_answered(&mut self, slot: Slot, ticket: u64, height: Height) -> Verdict {
         let least = self.reads.remove(&ticket).unwrap_or(Height::MAX);
         if height < least {
             return violation(
                 "I18",
-                format!("{slot} answers read {ticket} from {height}, final was {least}"),
+                format!("{slot} served read {ticket} from height {height}, but {least} was already committed"),
             );
         }
         Ok(())

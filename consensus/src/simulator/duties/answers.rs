@@ -1,6 +1,9 @@
-//! H-9 what comes over an ended session changes nothing, nor does an answer to another process (D-10); C-2r a refusal
-//! confirms a read only where its node takes part in that very term; R-16 a refusal of what fits shows no more than the
-//! leader has; H-1 who shows two blocks where one can be is not followed.
+//! Contract checks of how an engine responds to messages.
+//!
+//! - A message from an ended session has no effect (H-9), nor does a `Welcome` for another process (D-10).
+//! - A rejection confirms a read only if its sender is active in the leader's term (C-2r).
+//! - A rejection of a matching `Append` reports only a block that the leader has.
+//! - A leader that presents a conflicting block is not followed (H-1).
 
 use super::{Cause, Contact, Step, Verdict, broken};
 use crate::engine::Role;
@@ -23,7 +26,7 @@ pub(super) fn judge(step: &Step<'_>) -> Verdict {
     }
 }
 
-/// What waited for its turn may be written meanwhile.
+/// Checks that a stale message causes no output, except for a write of piggybacked records that were already due.
 fn changes_nothing(step: &Step<'_>, rule: &'static str) -> Verdict {
     let waited = |done: &LogOperation<_>| {
         matches!(
@@ -36,7 +39,7 @@ fn changes_nothing(step: &Step<'_>, rule: &'static str) -> Verdict {
         _ => true,
     };
     match step.outputs.iter().find(other) {
-        Some(output) => broken(rule, format!("a void message brings about {output:?}")),
+        Some(output) => broken(rule, format!("a message that should be ignored caused {output:?}")),
         None => Ok(()),
     }
 }
@@ -50,11 +53,11 @@ fn confirms_lawfully(step: &Step<'_>, contact: &Contact, refusal: &Rejected) -> 
     let (asked, own) = (contact.term, refusal.term);
     broken(
         "C-2r",
-        format!("a {role:?} of term {own} echoes a contact of term {asked}"),
+        format!("a {role:?} in term {own} echoed the read token of an Append from term {asked}"),
     )
 }
 
-/// The leader would ask ever lower, for blocks that both have (D-8, D-10).
+/// Reporting a divergent tip would make the leader probe ever lower, for blocks that both logs have (D-8, D-10).
 fn shows_what_is_shared(step: &Step<'_>, contact: &Contact, refusal: &Rejected) -> Verdict {
     let fits = contact.held == Some(contact.previous) && contact.term >= step.before.term;
     let shared = contact.last.height.max(step.after.commit.height);
@@ -62,7 +65,10 @@ fn shows_what_is_shared(step: &Step<'_>, contact: &Contact, refusal: &Rejected) 
         return Ok(());
     }
     let (shown, previous) = (refusal.tip, contact.previous);
-    broken("R-16", format!("shows {shown} to a leader whose {previous} fits"))
+    broken(
+        "R-16",
+        format!("reported tip {shown} although the leader's {previous} matches"),
+    )
 }
 
 fn follows_no_contradiction(step: &Step<'_>, contact: &Contact) -> Verdict {
@@ -72,7 +78,7 @@ fn follows_no_contradiction(step: &Step<'_>, contact: &Contact) -> Verdict {
     match contradicts.filter(|_| heard && step.after.leader == Some(from)) {
         Some(held) => broken(
             "H-1",
-            format!("follows {from}, who showed {shown} in the place of {held}"),
+            format!("follows {from}, which presented {shown} in conflict with {held}"),
         ),
         None => Ok(()),
     }

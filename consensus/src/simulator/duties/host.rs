@@ -1,5 +1,9 @@
-//! C-7r every read is answered once, P9 a failed write is the end, D-8 a full disk gets no blocks, R-1 a term is opened
-//! by its first block, L4 what is on its way to a peer is bounded.
+//! Contract checks of reads, writes and flow control.
+//!
+//! - Every read gets exactly one response (C-7r).
+//! - The engine halts after a failed write (P9), and appends no blocks to a full disk (D-8).
+//! - Every term starts with exactly one opening block.
+//! - The bytes in flight to a peer are bounded (L4).
 
 use quipu_crypto::id::Term;
 
@@ -10,19 +14,19 @@ use crate::output::{LogOperation, Output};
 use crate::simulator::block::SimulatedBlock;
 use crate::simulator::participant::Event;
 
-/// What the host asked of its engine.
+/// The history of host requests that these checks need.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Host {
     reads: u64,
-    /// Reads that the engine has confirmed or given up.
+    /// The number of reads that the engine has confirmed or failed.
     answered: u64,
-    /// Whether it was told that a write has failed.
+    /// Whether the engine was told that a write failed.
     failed: bool,
-    /// Whether it was told that its disk has no room.
+    /// Whether the engine was told that the disk is full.
     pub(super) full: bool,
-    /// The last term in which it asked for a block.
+    /// The last term in which the engine offered a proposal.
     opened: Term,
-    /// The size of the largest block that it sent, or was given to send.
+    /// The size of the largest block that the engine has sent or loaded for sending.
     largest: u64,
 }
 
@@ -36,7 +40,7 @@ impl Host {
         }
     }
 
-    /// The engine asks for a block.
+    /// Checks that exactly the first proposal of a term is for an opening block.
     pub(super) fn asked(&mut self, place: &Proposal) -> Verdict {
         let well = place.opening != (self.opened == place.term);
         self.opened = place.term;
@@ -47,7 +51,7 @@ impl Host {
         broken("R-1", format!("term {} gets {said} opening block", place.term))
     }
 
-    /// Blocks that it sends, or that it counts as sent where the session has just ended.
+    /// Records the sizes of blocks that the engine sends, or counts as sent although the session has just ended.
     pub(super) fn sends(&mut self, blocks: &[SimulatedBlock]) {
         let sizes = blocks.iter().map(|block| block.size);
         self.largest = sizes.fold(self.largest, u64::max);
@@ -74,15 +78,15 @@ impl Host {
         }
     }
 
-    /// After everything that an event has brought.
+    /// Checks the conditions that must hold once an event has been processed completely.
     pub(super) fn rests(&self, status: &Status, window_bytes: u64) -> Verdict {
         let (reads, answered, role) = (self.reads, self.answered, status.role);
         if answered > reads || (answered < reads && role != Role::Leader) {
-            let detail = format!("of {reads} reads {answered} are answered, by a {role:?}");
+            let detail = format!("a {role:?} has responded to {answered} of {reads} reads");
             return broken("C-7r", detail);
         }
         if self.failed {
-            return broken("P9", "it goes on after a failed write".to_owned());
+            return broken("P9", "the engine kept running after a failed write".to_owned());
         }
         let most = window_bytes.saturating_add(self.largest);
         match status.peers.iter().find(|(_, peer)| peer.in_flight > most) {
@@ -90,7 +94,7 @@ impl Host {
                 let bytes = peer.in_flight;
                 broken(
                     "L4",
-                    format!("{bytes} bytes are on their way to {slot}, {most} at most"),
+                    format!("{bytes} bytes are in flight to {slot}, but the limit is {most}"),
                 )
             }
             None => Ok(()),

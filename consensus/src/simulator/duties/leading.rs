@@ -1,7 +1,9 @@
-//! What a leader does in time. R-13 it sends again what seems lost; R-16 it passes over what a node shows to have that
-//! acknowledges nothing; V-12 it takes blocks again after a transfer, however often one is asked for; D-9 it goes
-//! where its own disk stays behind; P-6 it stays where a quorum gets on; R-7 it holds nothing new back where all that
-//! was sent has arrived.
+//! Contract checks that a leader acts in time.
+//!
+//! - It resends lost blocks, and sends new ones as soon as a peer has all earlier ones.
+//! - It skips the blocks that a recovering peer reports having.
+//! - It resumes proposing after a failed transfer, however often transfers are requested (V-12).
+//! - It gives up leadership if its disk keeps lagging (D-9), but not while a quorum is making progress (P-6).
 
 use std::collections::BTreeMap;
 
@@ -14,36 +16,36 @@ use crate::message::{Message, Rejected};
 use crate::output::Output;
 use crate::quorum;
 
-/// A leadership, seen from outside.
+/// The observed behaviour of a leader in one term.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leading {
     term: Term,
     peers: BTreeMap<Slot, Peer>,
-    /// How many questions to its store are open.
+    /// The number of outstanding requests to load blocks from the store.
     reads: usize,
-    /// Since when the others have had committed what its own disk has not, while it took blocks.
+    /// Since when the commit height has been ahead of the leader's disk while it accepted proposals.
     behind: Option<Tick>,
-    /// When it last took a step.
+    /// The time of the leader's last step.
     looked: Tick,
-    /// Since when it has taken no block though nothing waits for its commit.
+    /// Since when it has refused proposals although all blocks are committed.
     idle: Option<Tick>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
-    /// Whether it acknowledges at all.
+    /// Whether the peer has sent any acknowledgement.
     acknowledges: bool,
     matched: Height,
-    /// When that last rose.
+    /// When the match index last advanced.
     rose: Option<Tick>,
-    /// Since when something has been on its way, and nothing was acknowledged.
+    /// Since when blocks have been in flight without the match index advancing.
     waits: Option<Tick>,
-    /// Whether blocks were sent, or asked of the store for whomever, and no answer has shown since that it got further.
+    /// Whether blocks were sent to the peer, or loaded for any peer, and no response has shown progress since.
     sent: bool,
 }
 
 impl Leading {
-    /// `takes` tells whether the engine would take a block now, `full` whether its disk has no room for one.
+    /// Checks one step. `takes` is whether the engine now accepts proposals, and `full` whether its disk is full.
     pub(super) fn judge(&mut self, step: &Step<'_>, takes: bool, full: bool) -> Verdict {
         let asked = |output: &&Output<_>| matches!(output, Output::Fetch { .. });
         let answered = usize::from(matches!(step.cause, Cause::Loaded));
@@ -70,21 +72,25 @@ impl Leading {
         }
     }
 
-    /// Whoever recovers acknowledges nothing, and tells by a refusal what it has.
+    /// A recovering peer does not acknowledge, and reports its tip in a rejection instead. The leader must continue
+    /// above it.
     fn passes_over_what_is_shown(&self, step: &Step<'_>, from: Slot, refusal: &Rejected) -> Verdict {
         let acknowledges = self.peers.get(&from).is_some_and(|peer| peer.acknowledges);
         let shown = refusal.tip.height;
         let tells = refusal.term == self.term && shown >= refusal.previous && !acknowledges;
         let next = step.after.peers.get(&from).map(|peer| peer.next);
         match next.filter(|next| tells && *next <= shown) {
-            Some(next) => broken("R-16", format!("{from} shows {shown}, and is sent {next}")),
+            Some(next) => broken(
+                "R-16",
+                format!("{from} reported tip {shown}, but its next index is {next}"),
+            ),
             None => Ok(()),
         }
     }
 
     fn look(&mut self, step: &Step<'_>, takes: bool, full: bool) {
         let (now, status) = (step.now, step.after);
-        // A clock that leaps, or stood still, says nothing of how long anything took.
+        // A clock jump or a pause invalidates the measured durations.
         let leaps = now.since(self.looked) > step.settings.election_max_ms;
         self.looked = now;
         self.peers.retain(|slot, _| status.peers.contains_key(slot));
@@ -104,7 +110,7 @@ impl Leading {
         self.idle = self.idle.or(Some(now)).filter(|_| idle && !leaps);
     }
 
-    /// An answer after which nothing is on its way any more brings on what is still lacking, or another question.
+    /// A response that leaves nothing in flight must make the leader send the missing blocks or another probe.
     fn holds_nothing_back(&mut self, step: &Step<'_>) -> Verdict {
         if let Cause::Accepted(from, _) | Cause::Rejected(from, ..) = step.cause {
             self.goes_on_with(*from, step)?;
@@ -150,7 +156,7 @@ impl Leading {
             let next = after.next;
             return broken(
                 "R-7",
-                format!("{from} has got all that it was sent, and waits for {next}"),
+                format!("{from} has received everything sent, but block {next} is not sent"),
             );
         }
         Ok(())
@@ -162,22 +168,22 @@ impl Leading {
         if let Some((slot, _)) = self.peers.iter().find(|(_, peer)| lost(peer)) {
             return broken(
                 "R-13",
-                format!("what is on its way to {slot} is lost, and not sent again"),
+                format!("blocks in flight to {slot} were lost and not sent again"),
             );
         }
         let limit = longest.saturating_mul(3);
         if self.idle.is_some_and(|since| now.since(since) > limit) {
-            return broken("V-12", format!("it has taken no block for {limit} ms"));
+            return broken("V-12", format!("the leader has refused proposals for {limit} ms"));
         }
         let limit = step.settings.stall_ms.saturating_mul(2).saturating_add(longest);
         if self.behind.is_some_and(|since| now.since(since) > limit) {
-            let detail = format!("for {limit} ms the others have had what its own disk has not");
+            let detail = format!("the leader's disk has lagged behind the commit height for {limit} ms");
             return broken("D-9", detail);
         }
         Ok(())
     }
 
-    /// By its own clock a leader goes where nobody answers it, or nothing gets through to a quorum.
+    /// On a tick, a leader may step down only if no quorum is responding or making progress.
     fn goes_for_a_reason(&self, step: &Step<'_>) -> Verdict {
         let lately = |slot: Slot| {
             let rose = self.peers.get(&slot).and_then(|peer| peer.rose);
@@ -186,7 +192,10 @@ impl Leading {
         let own = step.after.slot;
         let gets_on = quorum::reached(step.members, |slot| slot == own || lately(slot));
         if gets_on && matches!(step.cause, Cause::Tick) {
-            return broken("P-6", "it gives way though a quorum gets on".to_owned());
+            return broken(
+                "P-6",
+                "the leader stepped down although a quorum is making progress".to_owned(),
+            );
         }
         Ok(())
     }

@@ -1,9 +1,7 @@
-//! Keeps what an engine owes whatever the others do, and no oracle sees: what may leave it, given what came in and what
-//! it said before. The codes that these checks report are defined in `docs/consensus.md`, "Codes".
+//! Contract checks of a single engine: which outputs are allowed, given its inputs and its earlier outputs.
 //!
-//! Invariants: it only looks, so an engine with and without it does the same; it holds for an engine that peers lie to.
-//! `host` has what the host is owed, `answers` what a message may bring about, `votes` who gets a vote, `starts` what a
-//! node that has forgotten something does, `leading` what a leader does in time, `stored` what is written and signed.
+//! They cover rules that the cluster-wide oracle cannot see, and hold even if peers send arbitrary messages. They only
+//! observe, and so do not affect the engine. The codes that they report are defined in `docs/consensus.md`, "Codes".
 
 mod answers;
 mod host;
@@ -27,65 +25,65 @@ use crate::input::{Input, SessionId, Tick};
 use crate::message::{Message, Rejected, TimeoutNow, VoteRequest};
 use crate::output::{LogOperation, Output};
 
-/// What one process was asked, and what it did.
+/// The contract checks for one process, with the history that they need.
 #[derive(Clone)]
 pub(super) struct Duties {
     settings: Settings,
-    /// The memberships of its chain; the last one is in force.
+    /// The configurations in the engine's log. The last is in effect.
     members: Vec<(Height, Configuration)>,
-    /// The live session of each peer.
+    /// The current session of each peer.
     sessions: BTreeMap<Slot, SessionId>,
-    /// From its last hello: names this process.
+    /// The nonce in the engine's last `Hello`, which identifies this process.
     nonce: Option<u64>,
-    /// Whether it has taken a step: the first one also writes what the start itself has brought.
+    /// Whether the engine has taken a step. The first step also outputs the writes staged at startup.
     begun: bool,
-    /// As the last step left it.
+    /// The engine's status after the last step.
     status: Status,
     host: host::Host,
     votes: votes::Votes,
     starts: starts::Starts,
     leading: leading::Leading,
     stored: stored::Stored,
-    /// The first that it did not keep.
+    /// The first violation found.
     broken: Option<Violation>,
 }
 
-/// Two hosts that differ in what is only looked at do the same: whoever tells them apart by what they show, as the
-/// model checker does, must not see it.
+/// Omits the state that only observes the engine. The model checker compares hosts by their `Debug` output, and must
+/// not distinguish two that behave identically.
 impl fmt::Debug for Duties {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.host.fmt(out)
     }
 }
 
-/// What a step is about, as far as a duty needs it.
+/// A summary of a step's input, as far as the checks need it.
 #[derive(Clone, Debug)]
 pub(super) enum Cause {
     Tick,
-    /// What must change nothing, and the number of the rule that says so.
+    /// An input that must have no effect, with the code of the rule that requires this.
     Void(&'static str),
     Append(Contact),
     Accepted(Slot, Term),
-    /// A refusal, and whether the engine has the block that it shows.
+    /// A rejection, and whether the engine has the tip that it reports.
     Rejected(Slot, Rejected, bool),
-    /// A question for a vote, be it only whether there would be one.
+    /// A request for a vote or a pre-vote.
     Request(Slot, VoteRequest),
     Order(Slot, TimeoutNow),
-    /// The store has answered a question for blocks.
+    /// Blocks were loaded from the store.
     Loaded,
-    /// An answer to a hello of this process, and whether its sender takes part.
+    /// A `Welcome` for this process, and whether its sender is active.
     Welcome(Slot, bool),
     Other,
 }
 
-/// What a leader sent, without the blocks.
+/// A summary of an `Append`, without its blocks.
 #[derive(Clone, Debug)]
 pub(super) struct Contact {
     from: Slot,
     term: Term,
     previous: BlockId,
     last: BlockId,
-    /// What the engine has in memory at the height of `previous`.
+    /// The block in the engine's memory at the height of `previous`.
     held: Option<BlockId>,
 }
 
@@ -103,7 +101,7 @@ struct Step<'a> {
 }
 
 impl Step<'_> {
-    /// What it writes, in order.
+    /// The log operations that the step writes, in order.
     fn written(&self) -> impl Iterator<Item = &LogOperation<SimulatedBlock>> {
         let writes = self.outputs.iter().filter_map(|output| match output {
             Output::Persist { operations, .. } => Some(operations),
@@ -112,7 +110,7 @@ impl Step<'_> {
         writes.flatten()
     }
 
-    /// What it says, and to whom.
+    /// The messages that the step sends, with their receivers.
     fn said(&self) -> impl Iterator<Item = (Slot, &Message<SimulatedBlock>)> {
         self.outputs.iter().filter_map(|output| match output {
             Output::Send { to, message, .. } => Some((*to, message)),
@@ -122,7 +120,7 @@ impl Step<'_> {
 }
 
 impl Duties {
-    /// Those of a process that starts on `disk`; `founders` are in force where no block says otherwise.
+    /// Creates the checks for a process that starts on `disk`. `founders` is the genesis configuration.
     pub(super) fn new(settings: Settings, status: Status, disk: &EngineDisk, founders: &Configuration) -> Self {
         let mut members = vec![(Height::ZERO, founders.clone())];
         for link in &disk.links {
@@ -144,18 +142,18 @@ impl Duties {
         }
     }
 
-    /// The host tells the engine.
+    /// Records an event before the host processes it.
     pub(super) fn told<M>(&mut self, event: &Event<M>) {
         self.host.told(event);
     }
 
-    /// The engine asks for a block.
+    /// Checks a proposal that the engine offers.
     pub(super) fn asked(&mut self, place: &Proposal) {
         let verdict = self.host.asked(place);
         self.judge(verdict);
     }
 
-    /// What the engine is about to be told.
+    /// Records and summarises an input before the engine receives it.
     pub(super) fn cause(
         &mut self,
         input: &Input<SimulatedBlock>,
@@ -205,8 +203,7 @@ impl Duties {
         }
     }
 
-    /// The engine has taken a step, which left it in the status `after`; `takes` tells whether it would take a block
-    /// now.
+    /// Checks a completed step. `after` is the engine's new status, and `takes` is whether it now accepts proposals.
     pub(super) fn stepped(
         &mut self,
         now: Tick,
@@ -260,7 +257,7 @@ impl Duties {
         }
     }
 
-    /// What is broken after everything that an event has brought.
+    /// Runs the final checks for an event, and returns the first violation since the last call.
     pub(super) fn broken(&mut self) -> Option<Violation> {
         let verdict = self.host.rests(&self.status, self.settings.window_bytes);
         self.judge(verdict);

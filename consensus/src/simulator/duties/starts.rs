@@ -1,6 +1,9 @@
-//! D-10 what a node that waits or recovers owes: it is on its disk that it recovers, and it takes part only when the
-//! disk says that it has all again; what it hears of forgotten votes counts as given; it believes only those who take
-//! part themselves; and it asks every voter until there is an answer.
+//! Contract checks of the startup handshake and of recovery from lost writes (D-10).
+//!
+//! - A recovery is recorded on disk, and the node becomes active only after its completion is recorded too.
+//! - A vote that may have been lost is forfeited.
+//! - A recovering node relies only on active peers.
+//! - A waiting node resends `Hello` to every voter until it responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,19 +16,19 @@ use crate::message::Message;
 use crate::output::LogOperation;
 use crate::quorum;
 
-/// How a start goes.
+/// The observed progress of a process's startup.
 #[derive(Clone, Debug)]
 pub(super) struct Starts {
-    /// Whether its disk says that there is something to get again.
+    /// Whether the disk records an unfinished recovery.
     lacks: bool,
-    /// Whether this process has struck that out.
+    /// Whether this process has recorded the end of a recovery.
     recovered: bool,
     claimed: bool,
-    /// Who has answered this process.
+    /// The peers that have sent a `Welcome` to this process.
     answered: BTreeSet<Slot>,
-    /// Who of them took part.
+    /// Those of them that were active.
     sound: BTreeSet<Slot>,
-    /// When each was last asked.
+    /// When each peer was last sent a `Hello`.
     asked: BTreeMap<Slot, Tick>,
 }
 
@@ -63,7 +66,10 @@ impl Starts {
                 }
                 LogOperation::SetVote(record) if apart && record.voted_for.is_none() => {
                     if matches!(step.cause, Cause::Tick | Cause::Welcome(..)) {
-                        let detail = format!("the vote of term {}, be it given, is free again", record.term);
+                        let detail = format!(
+                            "the vote in term {} is free again, although it may have been cast",
+                            record.term
+                        );
                         return broken("D-10", detail);
                     }
                 }
@@ -71,10 +77,10 @@ impl Starts {
             }
         }
         if !apart && self.lacks {
-            return broken("D-10", format!("a {role:?} whose disk says that it lacks something"));
+            return broken("D-10", format!("a {role:?} has an unfinished recovery on disk"));
         }
         if role == Role::Recovering && !self.lacks && !self.recovered {
-            return broken("D-10", "it recovers, and a restart would not know".to_owned());
+            return broken("D-10", "the recovery is not recorded on disk".to_owned());
         }
         if role == Role::Waiting && !self.claimed && matches!(step.cause, Cause::Tick) {
             return self.asks_every_voter(step);
@@ -82,11 +88,11 @@ impl Starts {
         Ok(())
     }
 
-    /// Itself and those who do not take part, or have not said so, must be no quorum: all of them may have forgotten
-    /// what they decided.
+    /// This node and the peers not known to be active must not form a quorum, because all of them may have lost the
+    /// same blocks.
     fn is_vouched_for(&self, step: &Step<'_>) -> Verdict {
         if quorum::reached(step.members, |slot| !self.sound.contains(&slot)) {
-            let detail = format!("it has recovered by the word of {:?} alone", self.sound);
+            let detail = format!("the recovery ended with only {:?} known to be active", self.sound);
             return broken("D-10", detail);
         }
         Ok(())
@@ -101,7 +107,7 @@ impl Starts {
             asked.is_some_and(|asked| step.now.since(*asked) > patience)
         };
         match silent.find(late) {
-            Some(slot) => broken("D-10", format!("it does not ask {slot} again, who votes")),
+            Some(slot) => broken("D-10", format!("Hello is not sent again to voter {slot}")),
             None => Ok(()),
         }
     }

@@ -1,5 +1,8 @@
-//! H-5 a node signs only above what it signed, or the same again, also after a restart (P8); R-18 in the place of a
-//! damaged block it writes that block and no other; D-10 what it remembers of a peer is synced.
+//! Contract checks of what an engine signs and stores.
+//!
+//! - A node repeats its last signature or signs a later block, even across restarts (H-5, P8).
+//! - A corrupt block is replaced only by a block with the same hash.
+//! - Peer promises are written with an fsync (D-10).
 
 use std::collections::BTreeMap;
 
@@ -9,11 +12,11 @@ use quipu_crypto::id::{BlockId, Height, Term};
 use super::{Step, Verdict, broken};
 use crate::output::{LogOperation, Output};
 
-/// What is on record.
+/// The last recorded signature, and the blocks reported as corrupt.
 #[derive(Clone, Debug)]
 pub(super) struct Stored {
     signed: Option<(Term, BlockId)>,
-    /// What belongs where a block is damaged.
+    /// The correct hash at each height that was reported as corrupt.
     damaged: BTreeMap<Height, Hash>,
 }
 
@@ -25,7 +28,7 @@ impl Stored {
         }
     }
 
-    /// The host could not read the block of that hash.
+    /// Records that the host could not read the block with this height and hash.
     pub(super) fn damaged(&mut self, height: Height, hash: Hash) {
         self.damaged.insert(height, hash);
     }
@@ -35,7 +38,10 @@ impl Stored {
             match operation {
                 LogOperation::Signed { view, block } => self.signs(*view, *block)?,
                 LogOperation::Restore(block) if self.damaged.get(&block.id.height) != Some(&block.id.hash) => {
-                    return broken("R-18", format!("{} takes the place of another block", block.id));
+                    return broken(
+                        "R-18",
+                        format!("{} was written in place of a different block", block.id),
+                    );
                 }
                 _ => {}
             }
@@ -43,7 +49,7 @@ impl Stored {
         for output in step.outputs {
             match output {
                 Output::Sign { view, block, .. } if self.signed != Some((*view, *block)) => {
-                    return broken("H-5", format!("signs {block} in view {view} without a record"));
+                    return broken("H-5", format!("signed {block} in term {view} without recording it"));
                 }
                 Output::Persist {
                     operations,
@@ -52,7 +58,7 @@ impl Stored {
                 } => {
                     let remembers = |done: &LogOperation<_>| matches!(done, LogOperation::Remember { .. });
                     if operations.iter().any(remembers) {
-                        return broken("D-10", "what a peer promised is written without a sync".to_owned());
+                        return broken("D-10", "a peer's promise was written without an fsync".to_owned());
                     }
                 }
                 _ => {}
@@ -65,7 +71,10 @@ impl Stored {
         let place = |(view, id): (Term, BlockId)| (view, id.height);
         let before = self.signed.replace((view, block));
         match before.filter(|last| *last != (view, block) && place(*last) >= (view, block.height)) {
-            Some((last, id)) => broken("H-5", format!("signs {block} in view {view} after {id} in view {last}")),
+            Some((last, id)) => broken(
+                "H-5",
+                format!("signed {block} in term {view} after {id} in term {last}"),
+            ),
             None => Ok(()),
         }
     }

@@ -1,6 +1,9 @@
-//! V-6 a vote goes to no chain that is worse than the own, blocks on their way to the disk included (P8); V-10 nor to
-//! anybody while a leader lives; H-1 nor to one who has just shown a contradiction, and one at a time is kept; V-12
-//! only the leader of the own term has a node stand without asking.
+//! Contract checks of voting.
+//!
+//! - No vote goes to a candidate whose log is behind the voter's, including blocks that are not durable yet (V-6, P8).
+//! - No vote is granted while the leader is alive (V-10).
+//! - No vote goes to a peer that has just presented a conflicting block, and evidence against it is rate-limited (H-1).
+//! - Only the current leader can make a node campaign without a pre-vote (V-12).
 
 use std::collections::BTreeMap;
 
@@ -12,12 +15,12 @@ use crate::input::Tick;
 use crate::message::{Message, VoteRequest};
 use crate::output::Output;
 
-/// What keeps a node from giving its vote.
+/// The observed reasons for which a node must refuse votes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Votes {
-    /// When it last answered the leader that it follows.
+    /// When the node last responded to its current leader.
     leader_heard: Option<Tick>,
-    /// Until when at least those get none who showed a contradiction.
+    /// The earliest end of the penalty of each peer that presented a conflicting block.
     suspects: BTreeMap<Slot, Tick>,
 }
 
@@ -29,7 +32,10 @@ impl Votes {
                 let before = self.suspects.insert(evidence.by, until);
                 if before.is_some_and(|until| step.now < until) {
                     let by = evidence.by;
-                    return broken("H-1", format!("keeps one lie of {by} after the other"));
+                    return broken(
+                        "H-1",
+                        format!("reported evidence against {by} again during its penalty"),
+                    );
                 }
             }
         }
@@ -55,12 +61,12 @@ impl Votes {
     fn grants(&self, step: &Step<'_>, to: Slot, request: &VoteRequest) -> Verdict {
         let (shown, own) = (request.last, step.before.tip);
         if (shown.term, shown.height) < (own.term, own.height) {
-            return broken("V-6", format!("would have {to} lead with {shown}, and holds {own}"));
+            return broken("V-6", format!("voted for {to}, whose tip {shown} is behind {own}"));
         }
         if self.suspects.get(&to).is_some_and(|until| step.now < *until) {
             return broken(
                 "H-1",
-                format!("would have {to} lead, who has just shown a contradiction"),
+                format!("voted for {to}, which has just presented a conflicting block"),
             );
         }
         let least = step.settings.election_min_ms;
@@ -68,10 +74,7 @@ impl Votes {
         let lives = self.leader_heard.is_some_and(|heard| step.now.since(heard) < least);
         if !request.transfer && (step.before.role == Role::Leader || (follows && lives)) {
             let leader = step.before.leader;
-            return broken(
-                "V-10",
-                format!("would have {to} lead in the place of {leader:?}, who lives"),
-            );
+            return broken("V-10", format!("voted for {to} while leader {leader:?} is alive"));
         }
         Ok(())
     }
@@ -80,6 +83,9 @@ impl Votes {
 fn obeys_its_leader(step: &Step<'_>, cause: &Cause) -> Verdict {
     match cause {
         Cause::Order(from, order) if step.before.leader == Some(*from) && order.term == step.before.term => Ok(()),
-        _ => broken("V-12", format!("stands without asking, for {cause:?}")),
+        _ => broken(
+            "V-12",
+            format!("skipped the pre-vote without its leader's request, on {cause:?}"),
+        ),
     }
 }
