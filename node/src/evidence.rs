@@ -1,8 +1,12 @@
 //! Evidence of misbehaviour by other nodes, saved as files in the node directory.
 //!
-//! Invariants: a file is written only when it convinces whoever has the genesis; one of each kind for each node, so a
-//! liar fills no disk. What waits to be proven is dropped at a start. Leaves noticing to [`crate::evidence::equivocation`], and the
-//! one lie at which a node must stop to [`crate::evidence::fork`].
+//! The offender is named in the log and in the node's status. The node keeps running, because a single Byzantine peer
+//! must not be able to stop it. The equivocation detector finds the candidates. A certified fork, which does halt the
+//! node, is handled separately.
+//!
+//! Invariants: a file is written only if anyone with the genesis file can verify it. There is at most one file per node
+//! and kind of misbehaviour, so an offender cannot fill the disk. Candidates that are not yet proven are lost on
+//! restart.
 
 pub mod divergence;
 pub mod equivocation;

@@ -82,7 +82,7 @@ fn a_copy_whose_parts_disagree_about_its_end_is_truncated() {
         (report.findings[0].kind, &report.findings[0].place),
         ("truncated", &Place::Height(Height(35)))
     );
-    let text = "block 35: it is missing: the copy ends at block 34, but says that it has executed block 40";
+    let text = "block 35: it is missing: the copy ends at block 34, but claims to have executed block 40";
     assert_eq!(report.findings[0].to_string(), text);
     assert_eq!(
         report.findings.len(),
@@ -133,7 +133,7 @@ fn another_network_and_a_wrong_genesis_file_are_told_apart() {
     }
     let (kind, detail) = verify_against(&genesis(3, others));
     assert_eq!(kind, "other_network");
-    assert!(detail.starts_with("the copy is of another network: "), "{detail}");
+    assert!(detail.starts_with("the copy belongs to another network: "), "{detail}");
 
     // The id of the network, but another block 0: someone has put it there.
     let mut forged = membership(3);
@@ -143,7 +143,7 @@ fn another_network_and_a_wrong_genesis_file_are_told_apart() {
         finding,
         (
             "damaged_block",
-            "it is not the block that the genesis file makes".to_owned()
+            "it does not match the genesis file".to_owned()
         )
     );
 
@@ -443,9 +443,9 @@ fn a_damaged_table_of_the_state_says_nothing_about_the_end_of_the_chain() {
 fn a_pipe_a_device_or_an_endless_name_in_a_copy_is_named_instead_of_read() {
     type Damage = fn(&Path);
     let damages: [(&str, Damage); 4] = [
-        ("LOCK is no file", |dir| make_pipe(&dir.join("LOCK"))),
-        ("000999.log is no file", |dir| make_pipe(&dir.join("000999.log"))),
-        ("000999.log is no file", |dir| {
+        ("LOCK is a pipe or a device", |dir| make_pipe(&dir.join("LOCK"))),
+        ("000999.log is a pipe or a device", |dir| make_pipe(&dir.join("000999.log"))),
+        ("000999.log is a pipe or a device", |dir| {
             std::os::unix::fs::symlink("/dev/zero", dir.join("000999.log")).unwrap();
         }),
         ("CURRENT is too long", |dir| {

@@ -242,7 +242,7 @@ fn an_unsound_membership_is_refused() {
         let fault = rules::check_membership(&membership).unwrap_err().to_string();
         assert_eq!(fault, expected);
     };
-    check("the nodes are not sorted and unique at `0`", &|m| m.nodes.swap(0, 1));
+    check("the nodes are out of order or duplicated at `0`", &|m| m.nodes.swap(0, 1));
     check("two nodes have the same key: `node-1`", &|m| {
         m.nodes[1].key = m.nodes[0].key;
     });
@@ -250,24 +250,24 @@ fn an_unsound_membership_is_refused() {
     check("`node-1` belongs to organisation `x`, which is not listed", &|m| {
         m.nodes[1].organisation = "x".into();
     });
-    check("the members are not sorted and unique at `alice`", &|m| {
+    check("the members are out of order or duplicated at `alice`", &|m| {
         m.members[0] = m.members[1].clone();
         m.members[0].name = "alice".into();
         m.members[1].name = "alice".into();
     });
-    check("the namespaces are not sorted and unique at `audit`", &|m| {
+    check("the namespaces are out of order or duplicated at `audit`", &|m| {
         m.namespaces.swap(0, 1);
     });
-    check("the writers are not sorted and unique at `default`", &|m| {
+    check("the writers are out of order or duplicated at `default`", &|m| {
         m.namespaces[1].writers.reverse();
     });
-    check("parameter max_lifetime_ms is out of its range", &|m| {
+    check("parameter max_lifetime_ms is out of range", &|m| {
         m.parameters.max_lifetime_ms = 1;
     });
-    check("parameter approvals is out of its range", &|m| {
+    check("parameter approvals is out of range", &|m| {
         m.parameters.approvals = 4;
     });
-    check("the key of `org-0` is not a sound Ed25519 key", &|m| {
+    check("the key of `org-0` is not a valid Ed25519 key", &|m| {
         m.organisations[0].key = quipu_crypto::key::PublicKey::from_bytes([0; 32]);
     });
 }
@@ -438,7 +438,7 @@ fn without_certificates_the_membership_never_changes() {
     let tip = tip.check(&opening(&tip, Term(1), 0, &[0, 2])).unwrap();
     let change = joint_of(request(&tip, &block_0), &in_force_membership(&block_0));
     let fault = tip.check(&next(&tip, membership_of(change))).unwrap_err();
-    assert!(fault.to_string().contains("certificates are switched off"), "{fault}");
+    assert!(fault.to_string().contains("certificates are disabled"), "{fault}");
 }
 
 #[test]
@@ -462,7 +462,7 @@ fn a_change_that_nobody_asked_for_is_refused() {
         joint_of(approve(request), &before)
     };
     check(
-        "the record of a genesis stands above height 0",
+        "a genesis record is only allowed at height 0",
         MembershipRecord::Genesis(before.clone()),
     );
     check(
@@ -471,15 +471,15 @@ fn a_change_that_nobody_asked_for_is_refused() {
     );
     check("1 approvals, 2 are needed", changed(&|r| drop(r.approvals.pop())));
     check(
-        "the approval of `org-0` is out of order or there twice",
+        "the approval of `org-0` is out of order or duplicated",
         changed(&|r| r.approvals.swap(0, 1)),
     );
     check(
-        "`org-9` is no organisation of the network",
+        "`org-9` is not an organisation of the network",
         changed(&|r| r.approvals[1].0 = "org-9".into()),
     );
     check(
-        "the request is of another network",
+        "the request is for another network",
         resigned(&|r| r.network = NetworkId(Hash::ZERO)),
     );
     check("the request expired at 5", resigned(&|r| r.expires_at = TimeMs(5)));
@@ -494,7 +494,7 @@ fn a_change_that_nobody_asked_for_is_refused() {
     };
     membership.outgoing.pop();
     let unlike =
-        "the nodes are not the ones asked for with the former voters as outgoing, or more than the nodes changed";
+        "the joint membership must have the requested nodes, the current voters as outgoing, and no other changes";
     let mut more = membership.clone();
     more.outgoing.push(node(2, &node_key(2)));
     more.parameters.approvals = 1;

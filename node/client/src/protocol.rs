@@ -92,6 +92,7 @@ pub enum Call {
         /// The transaction's expiry, if the client knows it. The node needs it to respond with [`ResponseBody::Never`].
         expires_at: Option<TimeMs>,
     },
+    /// Reads the value of a key.
     Get {
         /// The namespace of the key.
         namespace: Namespace,
@@ -490,7 +491,7 @@ pub struct Measures {
     pub now: TimeMs,
     /// The CPU, memory and I/O usage of the node's process.
     pub usage: Usage,
-    /// In the order in which a transaction meets them.
+    /// The latencies of each pipeline stage, in the order in which a transaction passes through them.
     pub stages: Capped<StageRead, MAX_STAGES>,
 }
 

@@ -1,7 +1,6 @@
 //! JSON formatting and command-line parsing of scalar values.
 //!
-//! Invariant: bytes are text exactly where they are UTF-8, else hex, so both forms read back to the same bytes. Leaves
-//! whole objects to the verbs, and texts for people to `quipu_ledger::display`.
+//! In JSON, bytes are a string if they are valid UTF-8 and hex otherwise, so both forms decode to the same bytes.
 
 use std::path::Path;
 

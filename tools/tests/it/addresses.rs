@@ -135,5 +135,5 @@ fn a_second_node_with_the_same_address_is_refused() {
     site.init("twin", &format!("localhost:{port}"), &[]);
     let (code, message) = site.quipu("node add twin/node.pub.toml").expect(1).error();
     assert_eq!(code, "invalid_change");
-    assert!(message.contains("which node 'a' has too"), "{message}");
+    assert!(message.contains("as node 'a'"), "{message}");
 }

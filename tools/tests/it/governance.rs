@@ -138,7 +138,7 @@ fn expect_skipped_slots_reported(network: &Consortium) {
     file.signed.request.membership.next_slot = Slot(u32::MAX);
     file.replace(&network.path("request"), &[]).unwrap();
     let shown = network.run("request show request").expect(0).json();
-    assert_warns(&shown, "do not approve this request: it skips node slots");
+    assert_warns(&shown, "do not approve this request: the change skips node slots");
 }
 
 fn admit_dune(network: &mut Consortium) {
@@ -230,7 +230,7 @@ fn expect_removed_keys_refused(network: &Consortium) {
     );
 
     // `request sign` refuses the old keys. So do the nodes, if another program adds their signatures.
-    for (name, refusal) in [("bank", "is not signed by its key"), ("city", "is no organisation")] {
+    for (name, refusal) in [("bank", "is not signed by its key"), ("city", "is not an organisation")] {
         network.approve_apart("namespace remove trade", &["acme", "dune"]);
         let sign = network.run(&format!("request sign request --administrator {name}.key"));
         assert_eq!(sign.expect(1).error().0, "not_an_administrator");
@@ -279,7 +279,7 @@ fn expect_mistakes_refused(network: &Network) {
         (
             "parameter set state_proofs false",
             1,
-            "fixed when the network is founded",
+            "set in the genesis and cannot be changed",
         ),
         ("parameter set approvals 2", 1, "could never be met"),
         ("parameter set approvals 0", 1, "from 1 to the number of organisations"),

@@ -255,7 +255,7 @@ fn unavailable(network: &Network) {
     let import = network.quipu(&["tx", "import", &file, "--key", "id", "--timeout", "500ms"]);
     let import = import.expect(5).error();
     assert!(
-        import.1.contains("no connection before the time was over"),
+        import.1.contains("no connection before the deadline"),
         "{import:?}"
     );
     assert_eq!(

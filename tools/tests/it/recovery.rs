@@ -135,7 +135,7 @@ fn another_node_that_is_left_follows_the_survivor() {
     let wrong = ["recover", "--dir", "dune", "--request", "go-on", "--keep", "nobody"];
     let refused = network.daemon(&wrong).expect(1);
     assert!(
-        refused.err.contains("the others are acme, bank, city, east"),
+        refused.err.contains("the other nodes are acme, bank, city, east"),
         "{}",
         refused.err
     );
@@ -179,7 +179,7 @@ fn what_the_survivor_has_lost_itself_is_told_and_given_up() {
         .daemon(&["recover", "--dir", "acme", "--request", "go-on"])
         .expect(0)
         .out;
-    assert!(stand.contains("This copy is not whole"), "{stand}");
+    assert!(stand.contains("This copy is incomplete"), "{stand}");
     go_on(&mut network, "acme");
     assert_eq!(network.until(&["get", "first"])["value"], "value");
     network.quipu(&["get", "later"]).expect(4);
@@ -214,7 +214,7 @@ fn a_network_without_certificates_is_told_that_it_stays_with_the_survivor() {
     let after = go_on(&mut network, "acme");
     for said in [before, after] {
         assert!(
-            said.contains("found a new network") && !said.contains("add nodes"),
+            said.contains("create a new network") && !said.contains("add nodes"),
             "{said}"
         );
     }

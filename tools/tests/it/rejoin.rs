@@ -53,7 +53,7 @@ fn a_node_that_lost_its_disk_comes_back_as_a_new_one_and_has_everything_again() 
         put(&network, 2);
     }
     let log = std::fs::read_to_string(network.path("again/node.log")).unwrap();
-    assert!(log.contains("the snapshot is whole"), "{log}");
+    assert!(log.contains("state sync complete"), "{log}");
     network.quipu(&["node", "promote", "again"]).expect(0);
     // Of three voters one more can go now.
     network.quipu(&["network", "stop", "node2"]).expect(0);

@@ -109,7 +109,7 @@ fn what_the_nodes_that_answer_could_not_bear_is_refused_with_the_count() {
         refused,
         (
             "no_quorum".to_owned(),
-            "of 2 voters 2 must answer, and 1 do; silent: city".to_owned()
+            "need 2 of 2 voters, but only 1 responded; unreachable: city".to_owned()
         )
     );
     network.until(&["tx", "put", "last", "value"]);

@@ -86,7 +86,7 @@ fn a_node_of_another_network_is_not_believed() {
     rotate(&theirs, "a");
     wait_until("the client refuses the proof", || {
         let (_, message) = ours.quipu("get key --timeout 1s").expect(5).error();
-        message.contains("its proof of that key is not valid")
+        message.contains("the node's proof of that key is not valid")
     });
     assert!(!ours.path(".cache").exists());
 }

@@ -158,11 +158,11 @@ fn measure(quality: Quality, timing: &str) -> String {
     site.quipu("node add d/node.pub.toml --timeout 120s").expect(0);
     let started = Instant::now();
     site.start("d");
-    while !site.log("d").contains("the node starts") {
+    while !site.log("d").contains("node started") {
         assert!(started.elapsed() < Duration::from_secs(900), "{}", site.log("d"));
         std::thread::sleep(Duration::from_millis(100));
     }
     let join = started.elapsed();
-    assert!(site.log("d").contains("the snapshot is whole"), "{}", site.log("d"));
+    assert!(site.log("d").contains("state sync complete"), "{}", site.log("d"));
     format!("{elections} elections under load, fail-overs {failovers:.2?}, join {join:.1?}\n{commits}{load}")
 }

@@ -17,8 +17,8 @@ use crate::keeper::Keeper;
 use crate::{command, demo};
 
 /// What a node logs when it begins to take a snapshot, and when it has one.
-const BEGUN: &str = "it takes a snapshot";
-const WHOLE: &str = "the snapshot is whole";
+const BEGUN: &str = "downloading a state snapshot";
+const WHOLE: &str = "state sync complete";
 /// Longest wait for it.
 const LONGEST: Duration = Duration::from_secs(3_600);
 

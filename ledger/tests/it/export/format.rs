@@ -71,7 +71,7 @@ fn an_export_that_was_cut_says_up_to_where_it_is_whole() {
         }
     }
     let text = read(&bytes[..begins[5]]).unwrap_err().to_string();
-    assert_eq!(text, "the export was cut off: it is whole up to block 3");
+    assert_eq!(text, "the export is truncated: it is intact up to block 3");
     for length in 0..EXPORT_TITLE.len() {
         assert!(matches!(read(&bytes[..length]), Err(ExportError::Title)), "{length}");
     }

@@ -31,7 +31,7 @@ fn each_kind_of_lie_is_proven_and_said_in_words() {
     let said = blocks.to_string();
     for word in [
         "node-0 of org-0",
-        "two blocks 2 in term 1",
+        "two blocks at height 2 in term 1",
         &one.hash().to_string(),
         &other.hash().to_string(),
     ] {
@@ -55,7 +55,7 @@ fn each_kind_of_lie_is_proven_and_said_in_words() {
     let said: Vec<String> = lies.into_iter().map(|lie| guilty(&chain, lie).to_string()).collect();
     assert_eq!(said.len(), 2);
     assert!(
-        said[1].starts_with("node-1 of org-1 has signed in term 1 that it stored two blocks 2"),
+        said[1].starts_with("node-1 of org-1 has signed commit statements in term 1 for two blocks at height 2"),
         "{said:?}"
     );
 
@@ -65,7 +65,7 @@ fn each_kind_of_lie_is_proven_and_said_in_words() {
     assert!(
         result
             .to_string()
-            .contains("another result of executing the chain up to block 2"),
+            .contains("whose execution result for block 2 differs"),
         "{result}"
     );
 }
@@ -258,16 +258,16 @@ fn what_a_stopped_node_leaves_says_who_has_signed_against_it() {
     let guilty = said.each_ref().map(|ruling| ruling.guilty.len());
     assert_eq!(guilty, [1, 0, 0], "in another term, one may sign another history");
     let [block, history, result] = said.map(|ruling| ruling.to_string());
-    let lie = "node-1 of org-1 has signed in term 1 that it stored two blocks";
+    let lie = "node-1 of org-1 has signed commit statements in term 1 for two blocks";
     assert!(
         block.contains("node-1 of org-1, node-3 of org-0") && block.contains(lie),
         "{block}"
     );
     assert!(
-        history.ends_with("node-0 of org-0, node-1 of org-1. It proves of nobody that he lied"),
+        history.ends_with("node-0 of org-0, node-1 of org-1. This does not prove that any particular node misbehaved"),
         "{history}"
     );
-    assert!(result.contains("its copy is damaged"), "{result}");
+    assert!(result.contains("its data is corrupt"), "{result}");
 
     // Every byte counts but for what the node says that it had found itself.
     for (overruled, own_word) in all.iter().zip([0, 0, 97]) {

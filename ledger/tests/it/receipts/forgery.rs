@@ -209,7 +209,7 @@ fn the_failure_of_a_repeated_transaction_does_not_pass_for_its_last_word() {
     };
     let said = verify(&receipt).to_string();
     assert!(
-        said.contains("It may stand earlier in the chain, with another outcome"),
+        said.contains("It may also appear earlier in the chain, with a different outcome"),
         "{said}"
     );
 }

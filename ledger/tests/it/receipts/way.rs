@@ -149,7 +149,7 @@ fn a_minority_appoints_no_voters() {
     let receipt = forged.receipt(invented);
     let refused = judged(&forged, &receipt).unwrap_err();
     assert!(
-        refused.to_string().ends_with("1 of 3 voters are no majority"),
+        refused.to_string().ends_with("1 of 3 voters are not a majority"),
         "{refused}"
     );
     // The others' names, with keys of his own.

@@ -165,7 +165,7 @@ fn whoever_has_the_chain_can_tell_a_false_manifest_and_whose_it_is() {
         let ImageVerdict::False(guilty) = judged(lie, node_key(1)) else {
             panic!("nobody is guilty")
         };
-        let words = format!("a false image of the state after block {height} {}", block(height));
+        let words = format!("a false snapshot of the state after block {height} {}", block(height));
         assert_eq!((guilty.slot, guilty.said.code()), (Slot(1), "false_image"));
         assert!(guilty.to_string().ends_with(&words), "{guilty}");
     }
@@ -217,8 +217,8 @@ fn false_headers_are_refused_before_any_of_them_is_kept() {
         ),
         (|run| run.links[3].signature = Some(Signature::EMPTY), "signature"),
         (|run| run.links[3].signature = None, "signature"),
-        (|run| run.links.truncate(run.links.len() - 1), "not of this block"),
-        (|run| run.certificate.signatures.truncate(1), "no majority"),
+        (|run| run.links.truncate(run.links.len() - 1), "for a different block"),
+        (|run| run.certificate.signatures.truncate(1), "not a majority"),
     ];
     for (lie, expected) in lies {
         let deceit = found_out(&Liar(lie));

@@ -32,7 +32,7 @@ pub struct StageRead {
 /// A sample of a latency histogram.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimesRead {
-    /// How many.
+    /// The number of observations.
     pub count: u64,
     /// The sum of all observations, in nanoseconds.
     pub nanos: u64,
@@ -185,7 +185,7 @@ pub struct Usage {
 pub struct ThreadUsage {
     /// The thread name, which the kernel truncates to 15 bytes.
     pub name: String,
-    /// How many.
+    /// The number of threads with this name.
     pub count: u64,
     /// CPU time, in nanoseconds.
     pub cpu_nanos: u64,

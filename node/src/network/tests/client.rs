@@ -463,7 +463,7 @@ async fn what_never_left_is_not_unresolved() {
         panic!("{error:?}");
     };
     assert!(
-        tried[0].ends_with("no connection before the time was over"),
+        tried[0].ends_with("no connection before the deadline"),
         "{tried:?}"
     );
 }

@@ -134,7 +134,7 @@ fn a_fresh_directory_with_the_old_key_is_refused_with_advice() {
     let refused = run(&dir);
     let text = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(1));
-    assert!(text.contains("it is another directory than the one"), "{text}");
+    assert!(text.contains("use the directory whose public file"), "{text}");
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn a_node_that_lost_the_end_of_its_log_knows_it_from_the_watermark_and_recovers(
         client.close().await;
     });
     let log = network.tail(2);
-    assert!(log.contains("the store has lost what this node had promised"), "{log}");
+    assert!(log.contains("the store has lost acknowledged writes"), "{log}");
 }
 
 /// What is noted beside the store comes to the disk now and then only: a power cut leaves an older note, here none. The
@@ -253,7 +253,7 @@ fn the_only_voter_does_not_start_without_what_it_acknowledged() {
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert_eq!(refused.status.code(), Some(1), "{text}");
     assert!(
-        text.contains("Put back a copy of the directory that has them"),
+        text.contains("Restore a copy of the directory that has them"),
         "{text}"
     );
     // With the copy it goes on; and without it too, but only when told so.
@@ -295,7 +295,7 @@ fn what_the_only_voter_has_behind_a_damaged_record_is_still_there_when_it_has_re
         let refused = run(&dir);
         let text = String::from_utf8_lossy(&refused.stderr).into_owned();
         assert!(
-            text.contains("are missing or damaged") && text.contains("Nothing was changed"),
+            text.contains("are missing or corrupt") && text.contains("Nothing was changed"),
             "{text}"
         );
     }
@@ -340,5 +340,5 @@ fn a_damaged_watermark_is_an_error_that_says_what_to_do() {
     let refused = run(&network.dir(0));
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert_eq!(refused.status.code(), Some(1), "{text}");
-    assert!(text.contains("damaged, in both of its slots"), "{text}");
+    assert!(text.contains("corrupt in both of its slots"), "{text}");
 }

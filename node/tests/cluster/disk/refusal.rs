@@ -36,7 +36,7 @@ fn a_disk_that_does_not_answer_at_the_start_costs_no_block() {
     (0..3).for_each(|node| network.kill(node));
     let mut refused = 0;
     for first in (20..=200).step_by(12) {
-        let starts = |network: &Processes| network.logged(2).matches("the node starts").count();
+        let starts = |network: &Processes| network.logged(2).matches("node started").count();
         let before = starts(&network);
         network.launch_with_faults(2, &format!("pread64:error=EIO:when={first}+"));
         // Until it has read all that it needs, or gives up.
@@ -52,7 +52,7 @@ fn a_disk_that_does_not_answer_at_the_start_costs_no_block() {
     }
     assert!(refused > 0, "the node needs what it could not read");
     let log = network.logged(2);
-    assert!(!log.contains("it is cut"), "{log}");
+    assert!(!log.contains("truncating the log to fetch it again"), "{log}");
     (0..3).for_each(|node| network.launch(node));
     runtime.block_on(async {
         let status = network
@@ -85,7 +85,7 @@ fn a_node_whose_sync_fails_stops_and_takes_part_again_after_a_restart() {
     assert!(!network.ends(2), "it went on:\n{}", network.tail(2));
     // Whose sync it is, is a matter of chance: that of the log, or of a flush of what was executed.
     let log = network.tail(2);
-    assert!(log.contains("the node halts") && log.contains("fdatasync"), "{log}");
+    assert!(log.contains("halting the node") && log.contains("fdatasync"), "{log}");
     network.launch(2);
     runtime.block_on(async {
         network.converged(&client).await;

@@ -193,11 +193,11 @@ fn a_write_that_fails_ends_the_process_and_nothing_acknowledged_is_lost() {
     });
     assert!(!network.ends(0), "it must not call that a success");
     let log = network.tail(0);
-    assert_eq!(log.matches("the node halts").count(), 1, "one cause: {log}");
+    assert_eq!(log.matches("halting the node").count(), 1, "one cause: {log}");
     // Whichever met the end of the disk first; a store that has failed once takes no more from either. Where that was
     // the store itself, in the background, it holds both. The last line of all says again why the process ended.
     let errors = || log.lines().filter(|line| line.contains(" ERROR "));
-    let failures = ["writing the log failed", "could not be executed", "takes no writes"]
+    let failures = ["log write failed", "could not be executed", "stopped accepting writes"]
         .map(|failure| errors().filter(|line| line.contains(failure)).count());
     assert!(
         matches!(failures, [1, 0, 0] | [0, 1, 0] | [1, 1, 0] | [0, 0, 1]),

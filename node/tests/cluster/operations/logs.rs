@@ -113,7 +113,7 @@ fn a_reader_that_fell_behind_learns_of_the_gap_and_gets_the_last_lines() {
     node.terminate();
     // Slowly, so that the node has nothing left to do but to wait for the reader.
     let last = lines.inspect(|_| std::thread::sleep(Duration::from_millis(30))).last();
-    assert!(last.unwrap().contains("the node has stopped"));
+    assert!(last.unwrap().contains("node stopped"));
     assert!(node.exit_status().success());
 }
 

@@ -252,5 +252,5 @@ fn what_would_end_a_node_later_is_said_before_it_starts() {
         config.operations.listen = Some(address);
         config.http = Some(Settings::local(address.port()));
     });
-    assert!(shared.contains("give another port"), "{shared}");
+    assert!(shared.contains("choose another port"), "{shared}");
 }

@@ -390,7 +390,7 @@ impl Drop for Processes {
         if let Some(node) = panicked.filter(|_| !std::thread::panicking()) {
             panic!("a thread of node {node} has panicked:\n{}", self.tail(node));
         }
-        let accuses = |node: &usize| self.logged(*node).contains("No honest node does that");
+        let accuses = |node: &usize| self.logged(*node).contains("No honest node does this");
         let accusing = (0..self.count()).filter(|_| !self.lies).find(accuses);
         if let Some(node) = accusing.filter(|_| !std::thread::panicking()) {
             panic!("node {node} accuses an honest one:\n{}", self.tail(node));

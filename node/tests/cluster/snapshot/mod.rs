@@ -193,10 +193,10 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
         add(&client, &file).await
     });
     // Killed sooner and later after it has begun, so at whatever it does.
-    const BEGUN: &str = "it takes a snapshot";
+    const BEGUN: &str = "downloading a state snapshot";
     for life_ms in [5, 15, 30, 50, 80, 120, 170] {
         let lives =
-            |network: &Processes| [BEGUN, "the node starts"].map(|words| network.logged(3).matches(words).count());
+            |network: &Processes| [BEGUN, "node started"].map(|words| network.logged(3).matches(words).count());
         let before = lives(&network);
         network.launch(3);
         let launched = Instant::now();
@@ -218,7 +218,7 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
         })
         .await;
         assert!(
-            network.logged(3).contains("the snapshot is whole"),
+            network.logged(3).contains("state sync complete"),
             "{}",
             network.tail(3)
         );
@@ -287,10 +287,10 @@ fn a_node_that_nobody_has_the_next_block_for_begins_again_with_a_snapshot() {
     let slots: Vec<Slot> = founders.collect();
     runtime.block_on(async {
         let begin = Instant::now();
-        while !network.logged(2).contains("the snapshot is whole") {
+        while !network.logged(2).contains("state sync complete") {
             assert!(begin.elapsed() < Duration::from_secs(60), "{}", network.tail(2));
             // SIGHUP must not kill the node, not even at the moment when it replaces its own process.
-            let has_started = network.logged(2).matches("the node starts").count() > 1;
+            let has_started = network.logged(2).matches("node started").count() > 1;
             for _ in 0..100 {
                 if has_started {
                     network.signal(2, rustix::process::Signal::HUP);
@@ -302,7 +302,7 @@ fn a_node_that_nobody_has_the_next_block_for_begins_again_with_a_snapshot() {
         converged(&network, &[&client], &slots).await;
         client.close().await;
     });
-    assert!(network.logged(2).contains("cannot catch up by blocks"));
+    assert!(network.logged(2).contains("cannot catch up by replication"));
     network.stop_all();
     copies::verify(&network);
 }
@@ -310,7 +310,7 @@ fn a_node_that_nobody_has_the_next_block_for_begins_again_with_a_snapshot() {
 /// The first block of which this node still has the transactions, as it told last.
 fn pruned(network: &Processes, node: usize) -> Height {
     let log = network.logged(node);
-    let told = log.lines().rev().find(|line| line.contains("were pruned"));
+    let told = log.lines().rev().find(|line| line.contains("pruned the transactions"));
     let from = told.and_then(|line| line.rsplit_once("from=")?.1.trim().parse().ok());
     Height(from.unwrap_or_default())
 }
@@ -364,7 +364,7 @@ fn deceived(lie: Lie) -> String {
         deceiver.end().await;
     });
     let log = network.logged(3);
-    assert!(log.contains("the snapshot is whole"), "{log}");
+    assert!(log.contains("state sync complete"), "{log}");
     network.stop_all();
     assert_evidence(&network, lie);
     log
@@ -394,28 +394,28 @@ fn assert_named(log: &str, word: &str, expected: &str) {
 
 #[test]
 fn a_false_chunk_is_refused_and_comes_from_another_node() {
-    assert_named(&deceived(Lie::Chunk), "deceives", "false chunk");
+    assert_named(&deceived(Lie::Chunk), "sent invalid sync data", "invalid chunk");
 }
 
 #[test]
 fn a_false_manifest_is_refused_and_another_node_gives_its_own() {
-    assert_named(&deceived(Lie::Manifest), "deceives", "false manifest");
+    assert_named(&deceived(Lie::Manifest), "sent invalid sync data", "invalid manifest");
 }
 
 #[test]
 fn false_headers_are_refused_and_come_from_another_node() {
-    assert_named(&deceived(Lie::Headers), "deceives", "false headers");
+    assert_named(&deceived(Lie::Headers), "sent invalid sync data", "invalid headers");
 }
 
 #[test]
 fn an_image_of_a_height_that_nobody_reaches_is_given_up_for_that_of_another_node() {
-    assert_named(&deceived(Lie::Height), "leads nowhere", "nothing more comes of it");
+    assert_named(&deceived(Lie::Height), "snapshot is unusable", "the download has stalled");
 }
 
 #[test]
 fn a_node_that_keeps_no_promise_holds_nobody_up() {
     let log = deceived(Lie::Promise);
-    assert!(!log.contains("deceives"), "{log}");
+    assert!(!log.contains("sent invalid sync data"), "{log}");
 }
 
 #[test]
@@ -436,11 +436,11 @@ fn an_image_for_which_there_is_no_room_holds_nobody_up_and_leaves_nothing() {
     });
     network.launch(3);
     let begin = Instant::now();
-    while !network.logged(3).contains("the node starts") {
+    while !network.logged(3).contains("node started") {
         assert!(begin.elapsed() < Duration::from_secs(60), "{}", network.tail(3));
         std::thread::sleep(Duration::from_millis(100));
     }
-    assert_eq!(network.logged(3).matches("there is no room for it").count(), 3);
+    assert_eq!(network.logged(3).matches("not enough free disk space for the snapshot").count(), 3);
     let chunks = network.dir(3).join("arrival").join("chunks");
     assert_eq!(std::fs::read_dir(chunks).unwrap().count(), 0);
     network.end_all();
@@ -457,7 +457,7 @@ fn one_that_says_it_is_far_ahead_has_nobody_begin_again() {
     std::thread::sleep(Duration::from_secs(18));
     runtime.block_on(deceiver.end());
     for node in 1..3 {
-        assert!(!network.logged(node).contains("begins again"), "{}", network.tail(node));
+        assert!(!network.logged(node).contains("restarting for state sync"), "{}", network.tail(node));
     }
     network.stop_all();
 }

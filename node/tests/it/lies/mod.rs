@@ -363,14 +363,14 @@ fn a_node_whose_own_state_is_wrong_stops_with_both_results_and_the_block() {
         .store(wrong)
         .dir()
         .with_file_name(format!("divergence-{height}"));
-    assert!(why.contains("is for `quipu evidence verify`"), "{why}");
+    assert!(why.contains("can be checked with `quipu evidence verify`"), "{why}");
     let kept = Overruled::decode(&std::fs::read(&path).unwrap()).unwrap();
     let genesis = cluster.store(wrong).block(Height::ZERO).unwrap().unwrap();
     let ruling = kept.verify(&genesis).unwrap();
     assert_eq!(ruling.certified.executed, found.named.executed);
     assert_eq!(ruling.held, Side::Result(found.found));
     assert!(
-        ruling.to_string().ends_with("It proves of nobody that he lied"),
+        ruling.to_string().ends_with("This does not prove that any particular node misbehaved"),
         "{ruling}"
     );
 }

@@ -100,6 +100,6 @@ impl Get {
 
 /// Converts the node's rejection of an `--at` height that it has not executed into a "not found" error.
 fn not_yet(failure: &Failure) -> Failure {
-    let message = failure.message.replace("the call is not valid: ", "");
+    let message = failure.message.replace("the request is not valid: ", "");
     Failure::new(Exit::NotFound, "not_found", message).hint("`quipu block show` shows the last executed height")
 }
