@@ -236,7 +236,7 @@ impl Init {
 
 fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> anyhow::Result<()> {
     signals::ignore_harmless();
-    let runtime = network::runtime().context("cannot start the async runtime")?;
+    let runtime = quipu_client::transport::runtime().context("cannot start the async runtime")?;
     // Before the configuration is read, so that no later change to it is missed.
     let hangups = runtime.block_on(async { signals::hangups() })?;
     let mut prepared = start::prepare(dir, passphrase)?;

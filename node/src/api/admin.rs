@@ -47,7 +47,7 @@ const REQUESTS: u32 = 100;
 const NOTHING: Kind = (
     "no_route",
     StatusCode::NOT_FOUND,
-    "No such route",
+    "The route does not exist",
     "this server has /livez, /readyz, /version, /metrics and /log; the ledger API is at the address under \
      [http]",
 );

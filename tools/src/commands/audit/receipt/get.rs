@@ -51,7 +51,7 @@ impl Get {
         let fetch = async |wait| self.verify(&session, self.ask(&session, wait).await?);
         let (proven, bytes) = session
             .run(certification::fetch_fresh(&session, self.max_age, wait, fetch))?
-            .map_err(|fault| certified::refused("the node's response", "receipt", &fault))?;
+            .map_err(|fault| certification::refused("the node's response", "receipt", &fault))?;
         let path = self
             .out
             .clone()
