@@ -44,13 +44,13 @@ impl Configuration {
 
     /// Whether `slot` is an incoming or outgoing voter.
     #[must_use]
-    pub fn votes(&self, slot: Slot) -> bool {
+    pub fn is_voter(&self, slot: Slot) -> bool {
         self.voters.contains(&slot) || self.outgoing.contains(&slot)
     }
 
     /// Whether `slot` is a voter or a learner.
     #[must_use]
-    pub fn names(&self, slot: Slot) -> bool {
-        self.votes(slot) || self.learners.contains(&slot)
+    pub fn contains(&self, slot: Slot) -> bool {
+        self.is_voter(slot) || self.learners.contains(&slot)
     }
 }

@@ -11,7 +11,7 @@ use crate::block::Configuration;
 
 /// Whether `agree` is true for more than half of `voters`. False if `voters` is empty.
 #[must_use]
-pub fn majority(voters: &BTreeSet<Slot>, agree: impl Fn(Slot) -> bool) -> bool {
+pub fn is_majority(voters: &BTreeSet<Slot>, agree: impl Fn(Slot) -> bool) -> bool {
     let agreeing = voters.iter().filter(|voter| agree(**voter)).count();
     agreeing > voters.len() / 2
 }
@@ -19,14 +19,14 @@ pub fn majority(voters: &BTreeSet<Slot>, agree: impl Fn(Slot) -> bool) -> bool {
 /// Whether the nodes for which `agree` is true form a quorum. A joint configuration needs a majority of each voter set,
 /// not of their union (CCF#3837).
 #[must_use]
-pub fn reached(configuration: &Configuration, agree: impl Fn(Slot) -> bool) -> bool {
-    majority(&configuration.voters, &agree)
-        && (configuration.outgoing.is_empty() || majority(&configuration.outgoing, &agree))
+pub fn is_quorum(configuration: &Configuration, agree: impl Fn(Slot) -> bool) -> bool {
+    is_majority(&configuration.voters, &agree)
+        && (configuration.outgoing.is_empty() || is_majority(&configuration.outgoing, &agree))
 }
 
 /// The greatest height that a quorum has reached, where `held` returns each voter's match index.
 #[must_use]
-pub fn height(configuration: &Configuration, held: impl Fn(Slot) -> Height) -> Height {
+pub fn quorum_height(configuration: &Configuration, held: impl Fn(Slot) -> Height) -> Height {
     let incoming = height_of_majority(&configuration.voters, &held);
     if configuration.outgoing.is_empty() {
         incoming

@@ -62,7 +62,7 @@ impl StateView for Maps {
     type Error = Infallible;
 
     fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, Infallible> {
-        let held = |key| self.state.get(key).map(|stored| digesting.held(stored.clone()));
+        let held = |key| self.state.get(key).map(|stored| digesting.prior_value(stored.clone()));
         Ok(keys.iter().map(held).collect())
     }
 
@@ -179,8 +179,8 @@ fn main() {
             }; 4];
             for _ in 0..rounds {
                 decode.time(|| Body::decode(&bytes).unwrap());
-                let expected = serial.time(|| execute::execute_by(&one, &view, &block, &membership).unwrap());
-                let effects = shared.time(|| execute::execute_by(&many, &view, &block, &membership).unwrap());
+                let expected = serial.time(|| execute::execute_with(&one, &view, &block, &membership).unwrap());
+                let effects = shared.time(|| execute::execute_with(&many, &view, &block, &membership).unwrap());
                 assert_eq!(effects, expected);
                 after.time(|| Progress::genesis().after(&effects, Hash::ZERO));
             }

@@ -12,9 +12,8 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use quipu_crypto::hash::{Context, Hasher};
-
 pub use manifest::{FileRecord, MAX_MANIFEST_BYTES, Manifest, ManifestError};
+use quipu_crypto::hash::{Context, Hasher};
 
 use crate::store::{OpenError, Standing, Store};
 
@@ -22,7 +21,7 @@ use crate::store::{OpenError, Standing, Store};
 pub const MANIFEST_FILE: &str = "manifest";
 /// The subdirectory of a backup that contains the store.
 pub const STORE_DIR: &str = "data";
-const PIECE_BYTES: usize = 1024 * 1024;
+const READ_BUFFER_BYTES: usize = 1024 * 1024;
 
 /// An error in creating, reading or restoring a backup.
 #[derive(Debug, thiserror::Error)]
@@ -100,13 +99,13 @@ pub type Progress<'p> = &'p mut dyn FnMut(u64, u64);
 /// If the copy cannot be opened, or on an I/O error.
 pub fn seal(dir: &Path, node: &str, progress: Progress<'_>) -> Result<Manifest, BackupError> {
     let data = dir.join(STORE_DIR);
-    let standing = standing(&data)?;
-    let lengths = lengths(&data)?;
+    let standing = read_store_summary(&data)?;
+    let lengths = file_lengths(&data)?;
     let mut counted = Counted::new(lengths.values().sum(), progress);
     let mut files = BTreeMap::new();
     for name in lengths.into_keys() {
         let path = data.join(&name);
-        let record = read_through(&path, &mut io::sink(), &mut counted).map_err(failed(&path))?;
+        let record = copy_and_hash(&path, &mut io::sink(), &mut counted).map_err(io_error_at(&path))?;
         files.insert(name, record);
     }
     let manifest = Manifest {
@@ -122,10 +121,10 @@ pub fn seal(dir: &Path, node: &str, progress: Progress<'_>) -> Result<Manifest, 
 ///
 /// # Errors
 /// If the store cannot be opened.
-pub fn standing(data: &Path) -> Result<Standing, BackupError> {
-    let scratch = tempfile::tempdir().map_err(failed(&std::env::temp_dir()))?;
+pub fn read_store_summary(data: &Path) -> Result<Standing, BackupError> {
+    let scratch = tempfile::tempdir().map_err(io_error_at(&std::env::temp_dir()))?;
     let store = Store::open_read_only(data, scratch.path())?;
-    Ok(store.standing().map_err(OpenError::from)?)
+    Ok(store.summary().map_err(OpenError::from)?)
 }
 
 impl Manifest {
@@ -142,7 +141,7 @@ impl Manifest {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(BackupError::NoManifest { dir: dir.to_owned() })
             }
-            Err(error) => Err(failed(&path)(error)),
+            Err(error) => Err(io_error_at(&path)(error)),
         }
     }
 
@@ -156,7 +155,7 @@ impl Manifest {
             file.sync_all()?;
             fs::rename(&draft, &path)
         };
-        write().map_err(failed(&path))?;
+        write().map_err(io_error_at(&path))?;
         sync_dir(dir)
     }
 
@@ -166,18 +165,18 @@ impl Manifest {
     /// If a file cannot be read. An I/O error is not reported as a mismatch.
     pub fn compare(&self, dir: &Path, progress: Progress<'_>) -> Result<Vec<(String, FileFault)>, BackupError> {
         let data = dir.join(STORE_DIR);
-        let mut found = lengths(&data)?;
+        let mut found = file_lengths(&data)?;
         let mut counted = Counted::new(self.length(), progress);
         let mut faults = BTreeMap::new();
         for (name, expected) in &self.files {
             let length = found.remove(name);
             let fault = match length {
                 None => Some(FileFault::Missing),
-                Some(length) if length != expected.length => Some(expected.length_fault(length)),
+                Some(length) if length != expected.length => Some(expected.length_mismatch(length)),
                 Some(_) => {
                     let path = data.join(name);
-                    let record = read_through(&path, &mut io::sink(), &mut counted).map_err(failed(&path))?;
-                    expected.fault(record)
+                    let record = copy_and_hash(&path, &mut io::sink(), &mut counted).map_err(io_error_at(&path))?;
+                    expected.mismatch(record)
                 }
             };
             faults.extend(fault.map(|fault| (name.clone(), fault)));
@@ -195,20 +194,20 @@ impl Manifest {
         let mut counted = Counted::new(self.length(), progress);
         for (name, expected) in &self.files {
             let (from, to) = (dir.join(STORE_DIR).join(name), data.join(name));
-            let mut copy = File::create_new(&to).map_err(failed(&to))?;
-            let fault = match read_through(&from, &mut copy, &mut counted) {
-                Ok(record) => expected.fault(record),
+            let mut copy = File::create_new(&to).map_err(io_error_at(&to))?;
+            let fault = match copy_and_hash(&from, &mut copy, &mut counted) {
+                Ok(record) => expected.mismatch(record),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Some(FileFault::Missing),
-                Err(error) if is_out_of_space(&error) => return Err(failed(&to)(error)),
-                Err(error) => return Err(failed(&from)(error)),
+                Err(error) if is_out_of_space(&error) => return Err(io_error_at(&to)(error)),
+                Err(error) => return Err(io_error_at(&from)(error)),
             };
             if let Some(fault) = fault {
                 return Err(BackupError::WrongFile { path: from, fault });
             }
-            copy.sync_all().map_err(failed(&to))?;
+            copy.sync_all().map_err(io_error_at(&to))?;
         }
         sync_dir(data)?;
-        if standing(data)? != self.standing {
+        if read_store_summary(data)? != self.standing {
             return Err(BackupError::WrongStore { dir: dir.to_owned() });
         }
         Ok(())
@@ -238,9 +237,9 @@ impl<'p> Counted<'p> {
 }
 
 /// Copies a file to `sink` and returns its length and hash.
-fn read_through(path: &Path, sink: &mut impl Write, counted: &mut Counted<'_>) -> io::Result<FileRecord> {
+fn copy_and_hash(path: &Path, sink: &mut impl Write, counted: &mut Counted<'_>) -> io::Result<FileRecord> {
     let mut file = File::open(path)?;
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut piece = vec![0; READ_BUFFER_BYTES];
     let mut hasher = Hasher::new(Context::BackupFile);
     let mut length = 0_u64;
     loop {
@@ -262,7 +261,7 @@ fn read_through(path: &Path, sink: &mut impl Write, counted: &mut Counted<'_>) -
 }
 
 /// Returns the name and length of every entry in `dir`. A missing directory is treated as empty.
-fn lengths(dir: &Path) -> Result<BTreeMap<String, u64>, BackupError> {
+fn file_lengths(dir: &Path) -> Result<BTreeMap<String, u64>, BackupError> {
     let read = || {
         let entries = match fs::read_dir(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
@@ -275,7 +274,7 @@ fn lengths(dir: &Path) -> Result<BTreeMap<String, u64>, BackupError> {
         });
         entries.collect::<io::Result<_>>()
     };
-    read().map_err(failed(dir))
+    read().map_err(io_error_at(dir))
 }
 
 fn is_out_of_space(error: &io::Error) -> bool {
@@ -284,10 +283,10 @@ fn is_out_of_space(error: &io::Error) -> bool {
 }
 
 fn sync_dir(dir: &Path) -> Result<(), BackupError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed(dir))
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error_at(dir))
 }
 
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> BackupError + use<> {
+fn io_error_at(path: &Path) -> impl FnOnce(io::Error) -> BackupError + use<> {
     let path = path.to_owned();
     move |source| BackupError::System { path, source }
 }

@@ -9,6 +9,7 @@ mod header;
 
 use std::sync::Arc;
 
+pub use header::{Executed, HEADER_VERSION, HEADER_VERSIONS, Header, Kind};
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::BlockId;
 use quipu_crypto::merkle;
@@ -23,7 +24,6 @@ use crate::limits::{
 use crate::membership::{Membership, MembershipRecord};
 use crate::transaction::SignedTransaction;
 use crate::vote::SignatureEntry;
-pub use header::{Executed, HEADER_VERSION, HEADER_VERSIONS, Header, Kind};
 
 /// The contents of a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,16 +48,18 @@ pub enum Items {
 /// The wire form of [`Items`]. Transactions are byte strings, so they can be hashed without being decoded.
 #[derive(Serialize, Deserialize)]
 enum EncodedItems {
-    Votes(#[serde(deserialize_with = "votes")] Vec<SignatureEntry>),
-    Transactions(#[serde(deserialize_with = "transactions")] Vec<serde_bytes::ByteBuf>),
+    Votes(#[serde(deserialize_with = "deserialize_votes")] Vec<SignatureEntry>),
+    Transactions(#[serde(deserialize_with = "deserialize_transactions")] Vec<serde_bytes::ByteBuf>),
     Membership(Box<MembershipRecord>),
 }
 
-fn votes<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<SignatureEntry>, D::Error> {
+fn deserialize_votes<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<SignatureEntry>, D::Error> {
     codec::at_most::<D, _, MAX_SIGNATURE_ENTRIES>(deserializer)
 }
 
-fn transactions<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<serde_bytes::ByteBuf>, D::Error> {
+fn deserialize_transactions<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<serde_bytes::ByteBuf>, D::Error> {
     codec::at_most::<D, _, MAX_BLOCK_TRANSACTIONS>(deserializer)
 }
 
@@ -153,11 +155,11 @@ impl Body {
         let encoded: EncodedBody = codec::decode(bytes, MAX_BLOCK_BYTES)?;
         let items = match encoded.items {
             EncodedItems::Votes(votes) => {
-                within(votes.len(), MAX_SIGNATURE_ENTRIES, "too many votes in a block")?;
+                check_count(votes.len(), MAX_SIGNATURE_ENTRIES, "too many votes in a block")?;
                 Items::Votes(votes)
             }
             EncodedItems::Transactions(transactions) => {
-                within(
+                check_count(
                     transactions.len(),
                     MAX_BLOCK_TRANSACTIONS,
                     "too many transactions in a block",
@@ -167,16 +169,16 @@ impl Body {
             }
             EncodedItems::Membership(record) => {
                 let membership = record.membership();
-                within(membership.nodes.len(), MAX_NODES, "too many nodes")?;
-                within(membership.outgoing.len(), MAX_NODES, "too many outgoing nodes")?;
-                within(membership.members.len(), MAX_MEMBERS, "too many members")?;
-                within(membership.namespaces.len(), MAX_MEMBERS, "too many namespaces")?;
-                within(membership.organisations.len(), MAX_MEMBERS, "too many organisations")?;
+                check_count(membership.nodes.len(), MAX_NODES, "too many nodes")?;
+                check_count(membership.outgoing.len(), MAX_NODES, "too many outgoing nodes")?;
+                check_count(membership.members.len(), MAX_MEMBERS, "too many members")?;
+                check_count(membership.namespaces.len(), MAX_MEMBERS, "too many namespaces")?;
+                check_count(membership.organisations.len(), MAX_MEMBERS, "too many organisations")?;
                 Items::Membership(record)
             }
         };
         if let Some(certificate) = &encoded.certificate {
-            within(
+            check_count(
                 certificate.signatures.len(),
                 MAX_SIGNATURE_ENTRIES,
                 "too many signatures in a certificate",
@@ -189,7 +191,7 @@ impl Body {
     }
 }
 
-fn within(count: usize, cap: usize, what: &'static str) -> Result<(), DecodeError> {
+fn check_count(count: usize, cap: usize, what: &'static str) -> Result<(), DecodeError> {
     if count > cap {
         Err(DecodeError::OutOfBounds(what))
     } else {
@@ -247,7 +249,7 @@ impl Block {
     pub fn new(header: Header, signature: Option<Signature>, body: Body) -> Result<Self, BlockError> {
         let header_bytes = codec::encode(&header);
         let body_bytes = body.encode();
-        Self::join(header, header_bytes, signature, body, body_bytes)
+        Self::from_decoded_parts(header, header_bytes, signature, body, body_bytes)
     }
 
     /// Decodes a block from the separate parts in which it is stored.
@@ -262,10 +264,10 @@ impl Block {
         let header: Header = codec::decode(&header_bytes, MAX_HEADER_BYTES)
             .map_err(|error| BlockError::Decode { part: "header", error })?;
         let body = Body::decode(&body_bytes).map_err(|error| BlockError::Decode { part: "body", error })?;
-        Self::join(header, header_bytes, signature, body, body_bytes)
+        Self::from_decoded_parts(header, header_bytes, signature, body, body_bytes)
     }
 
-    fn join(
+    fn from_decoded_parts(
         header: Header,
         header_bytes: Vec<u8>,
         signature: Option<Signature>,

@@ -116,8 +116,8 @@ pub enum CertificateFault {
 ///
 /// # Errors
 /// The first check that fails.
-pub fn judge(certificate: &Certificate, header: &Header, membership: &Membership) -> Result<(), CertificateFault> {
-    judge_unless(certificate, header, &membership.electorate(), false)
+pub fn verify(certificate: &Certificate, header: &Header, membership: &Membership) -> Result<(), CertificateFault> {
+    verify_with_voter_set(certificate, header, &membership.electorate(), false)
 }
 
 /// Like [`verify`], but takes a voter set. Pass `verified = true` to skip signature verification if each signature has
@@ -125,7 +125,7 @@ pub fn judge(certificate: &Certificate, header: &Header, membership: &Membership
 ///
 /// # Errors
 /// The first check that fails.
-pub fn judge_unless(
+pub fn verify_with_voter_set(
     certificate: &Certificate,
     header: &Header,
     electorate: &Electorate,
@@ -146,7 +146,7 @@ pub fn judge_unless(
     }
     let digest = certificate.statement(header.network).digest();
     let statement = |_| digest;
-    Ok(quorum::check_unless(
+    Ok(quorum::check_with_voter_set(
         electorate,
         &certificate.signatures,
         &statement,

@@ -7,15 +7,15 @@ use std::fmt::Write;
 
 /// Formats bytes for display within a line of other text.
 #[must_use]
-pub fn in_line(bytes: &[u8]) -> String {
-    shown(bytes, is_escaped)
+pub fn escape_inline(bytes: &[u8]) -> String {
+    escape_with(bytes, is_escaped)
 }
 
 /// Like [`escape_inline`], for bytes that are printed on their own. Newlines and tabs are preserved unless other
 /// characters need escaping.
 #[must_use]
-pub fn alone(bytes: &[u8]) -> String {
-    shown(bytes, |letter| is_escaped(letter) && letter != '\n' && letter != '\t')
+pub fn escape_multiline(bytes: &[u8]) -> String {
+    escape_with(bytes, |letter| is_escaped(letter) && letter != '\n' && letter != '\t')
 }
 
 fn is_escaped(letter: char) -> bool {
@@ -23,7 +23,7 @@ fn is_escaped(letter: char) -> bool {
     letter.is_control() || turns || matches!(letter, '\u{2028}' | '\u{2029}')
 }
 
-fn shown(bytes: &[u8], is_escaped: fn(char) -> bool) -> String {
+fn escape_with(bytes: &[u8], is_escaped: fn(char) -> bool) -> String {
     match str::from_utf8(bytes) {
         Ok(text) if text.contains(is_escaped) => text.escape_debug().to_string(),
         Ok(text) => text.to_owned(),
@@ -40,12 +40,12 @@ mod tests {
 
     #[test]
     fn what_users_write_stays_in_its_line() {
-        assert_eq!(in_line("größe {\"a\": 1}".as_bytes()), "größe {\"a\": 1}");
-        assert_eq!(in_line(b"a\x1b[2Jb"), "a\\u{1b}[2Jb");
-        assert_eq!(in_line(b"1\nproven  2\t3"), "1\\nproven  2\\t3");
-        assert_eq!(in_line("paid \u{202e}001".as_bytes()), "paid \\u{202e}001");
-        assert_eq!(in_line(&[0xff]), "hex:ff");
-        assert_eq!(alone(b"1\n2\t3"), "1\n2\t3");
-        assert_eq!(alone(b"1\n\x1b2"), "1\\n\\u{1b}2");
+        assert_eq!(escape_inline("größe {\"a\": 1}".as_bytes()), "größe {\"a\": 1}");
+        assert_eq!(escape_inline(b"a\x1b[2Jb"), "a\\u{1b}[2Jb");
+        assert_eq!(escape_inline(b"1\nproven  2\t3"), "1\\nproven  2\\t3");
+        assert_eq!(escape_inline("paid \u{202e}001".as_bytes()), "paid \\u{202e}001");
+        assert_eq!(escape_inline(&[0xff]), "hex:ff");
+        assert_eq!(escape_multiline(b"1\n2\t3"), "1\n2\t3");
+        assert_eq!(escape_multiline(b"1\n\x1b2"), "1\\n\\u{1b}2");
     }
 }

@@ -11,7 +11,7 @@ mod wrong_result;
 
 use std::fmt;
 
-pub use halt_proof::{Held, OVERRULED_VERSION, Overruled, Ruling, Side};
+pub use halt_proof::{HALT_PROOF_VERSION, Held, Overruled, Ruling, Side};
 pub use misbehaviour::{Lie, Proof, Said, SignedHeader, votes_in};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Slot;
@@ -109,19 +109,19 @@ impl Evidence {
     /// # Errors
     /// The first check that fails.
     pub fn verify(&self, genesis: &Block) -> Result<Guilty, EvidenceFault> {
-        let said = self.lie.judge(genesis.header().network)?;
+        let said = self.lie.check_conflict(genesis.header().network)?;
         let slot = self.lie.by;
-        let mut voters = Voters::of(genesis.clone());
+        let mut voters = Voters::from_genesis(genesis.clone());
         let mut keys = voters.keys(slot);
         for step in &self.steps {
-            voters = voters.follow(step)?;
+            voters = voters.apply_transition(step)?;
             keys.extend(voters.keys(slot));
         }
         let signer = |(hash, signature): (Hash, Signature)| {
             let mut signers = keys.iter().filter(|(key, _)| signature::verify(key, &hash, &signature));
             signers.next().cloned().ok_or(EvidenceFault::NotSigned(slot))
         };
-        let (first, second) = self.lie.signed();
+        let (first, second) = self.lie.signatures();
         let (key, node) = signer(first)?;
         if let Some(second) = second {
             signer(second)?;

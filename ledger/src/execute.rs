@@ -197,14 +197,14 @@ where
     V: StateView + Sync,
     V::Error: Send,
 {
-    execute_by(&Alone, view, block, membership)
+    execute_with(&Alone, view, block, membership)
 }
 
 /// Like [`execute`], but runs the block on the threads of `crew` if it is large enough. The effects are the same.
 ///
 /// # Errors
 /// Only if `view` fails.
-pub fn execute_by<'b, V>(
+pub fn execute_with<'b, V>(
     crew: &impl Crew,
     view: &V,
     block: &'b Block,
@@ -215,33 +215,33 @@ where
     V::Error: Send,
 {
     let ids: Vec<Remembered> = block.transactions().iter().map(Remembered::of).collect();
-    let (keys, operands) = plan::keys(block);
+    let (keys, operands) = plan::collect_keys(block);
     let digesting = block.header().digesting();
     if crew.worth(keys.len(), operands.len()) {
         return crew.enter(|| {
-            let (values, seen) = parallel::load(crew, view, digesting, &keys, &ids)?;
+            let (values, seen) = parallel::load_parallel(crew, view, digesting, &keys, &ids)?;
             let plan = Plan::new(block, membership, operands, &ids, &seen);
-            let ran = parallel::run(crew, &plan, Slot::all(keys, values));
-            Ok(effects(plan, ran))
+            let ran = parallel::run_parallel(crew, &plan, Slot::from_loaded(keys, values));
+            Ok(collect_effects(plan, ran))
         });
     }
     let (values, seen) = (view.values(&keys, digesting)?, view.seen(&ids)?);
     let plan = Plan::new(block, membership, operands, &ids, &seen);
-    let ran = in_order(&plan, Slot::all(keys, values));
-    Ok(effects(plan, ran))
+    let ran = run_sequentially(&plan, Slot::from_loaded(keys, values));
+    Ok(collect_effects(plan, ran))
 }
 
 /// Runs all transactions of a block in order, on the calling thread.
-fn in_order<'b>(plan: &Plan<'b>, mut slots: Vec<Slot<'b>>) -> Ran<'b> {
+fn run_sequentially<'b>(plan: &Plan<'b>, mut slots: Vec<Slot<'b>>) -> Ran<'b> {
     let mut pending = Vec::new();
     let settled = plan
         .transactions
         .iter()
-        .map(|planned| plan.settle(planned, &mut slots, &mut pending));
+        .map(|planned| plan.execute_transaction(planned, &mut slots, &mut pending));
     let settled = settled.collect();
     let mut difference = LatticeHash::new();
     for slot in &slots {
-        slot.account(plan.digesting, &mut difference);
+        slot.update_state_hash(plan.digesting, &mut difference);
     }
     Ran {
         settled,
@@ -250,7 +250,7 @@ fn in_order<'b>(plan: &Plan<'b>, mut slots: Vec<Slot<'b>>) -> Ran<'b> {
     }
 }
 
-fn effects<'b>(plan: Plan<'b>, ran: Ran<'b>) -> Effects<'b> {
+fn collect_effects<'b>(plan: Plan<'b>, ran: Ran<'b>) -> Effects<'b> {
     let written = ran.slots.into_iter().filter(|slot| !slot.written.is_empty());
     Effects {
         results: ran.settled.iter().map(|settled| settled.result).collect(),

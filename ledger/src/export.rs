@@ -56,9 +56,9 @@ impl<W: Write> Writer<W> {
     /// If writing fails.
     pub fn put(&mut self, block: &Block, certificate: Option<&Certificate>) -> io::Result<()> {
         self.last = block.id();
-        self.record(&Record::Block(block.encode().into()))?;
+        self.write_record(&Record::Block(block.encode().into()))?;
         certificate.map_or(Ok(()), |certificate| {
-            self.record(&Record::Certificate(certificate.clone()))
+            self.write_record(&Record::Certificate(certificate.clone()))
         })
     }
 
@@ -68,11 +68,11 @@ impl<W: Write> Writer<W> {
     /// If writing fails.
     pub fn end(mut self) -> io::Result<W> {
         let BlockId { height, hash, .. } = self.last;
-        self.record(&Record::End { height, hash })?;
+        self.write_record(&Record::End { height, hash })?;
         Ok(self.output)
     }
 
-    fn record(&mut self, record: &Record) -> io::Result<()> {
+    fn write_record(&mut self, record: &Record) -> io::Result<()> {
         let bytes = codec::encode(record);
         let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
         self.output.write_all(&codec::encode(&length))?;

@@ -11,14 +11,14 @@
 mod next_key;
 mod subtrees;
 
-pub use next_key::{Current, Places, entries};
+pub use next_key::{Current, Places, entries_for_block};
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::Height;
 use quipu_crypto::merkle;
 use serde::{Deserialize, Serialize};
 #[cfg(feature = "store")]
-pub(crate) use subtrees::piece_of;
-pub use subtrees::{Journal, PIECE, Piece, state_root};
+pub(crate) use subtrees::subtree_of;
+pub use subtrees::{Journal, Piece, SUBTREE_ENTRIES, state_root};
 
 use crate::codec::{self, DecodeError};
 use crate::limits::MAX_ENTRY_BYTES;
@@ -79,7 +79,7 @@ impl Entry {
 
     /// Whether the entry is active when it is appended. An entry that records a deletion never is.
     #[must_use]
-    pub const fn holds(&self) -> bool {
+    pub const fn starts_active(&self) -> bool {
         self.key.is_none() || self.link.value.is_some()
     }
 

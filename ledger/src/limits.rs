@@ -75,11 +75,11 @@ pub const MAX_CHUNK_BYTES: usize = FULL_CHUNK_BYTES + MAX_TRANSACTION_BYTES + 40
 /// The maximum number of chunks in a snapshot.
 pub const MAX_CHUNKS: usize = 100_000;
 /// The maximum size of an encoded, signed snapshot manifest in bytes.
-pub const MAX_IMAGE_MANIFEST_BYTES: usize = MAX_CHUNKS * 32 + 256;
+pub const MAX_SNAPSHOT_MANIFEST_BYTES: usize = MAX_CHUNKS * 32 + 256;
 /// The maximum number of headers in one state sync batch.
-pub const MAX_HEADER_RUN: usize = 4096;
+pub const MAX_HEADER_BATCH: usize = 4096;
 /// The target size of a batch of headers or blocks in bytes. A batch always contains at least one.
-pub const RUN_BYTES: usize = 2 * 1024 * 1024;
+pub const BLOCK_BATCH_BYTES: usize = 2 * 1024 * 1024;
 
 // A leader may add one more transaction and a certificate to a block that is almost full.
 const _: () = assert!(

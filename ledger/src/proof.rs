@@ -24,8 +24,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::Block;
 use crate::codec::{self, DecodeError};
-use crate::display::in_line;
-use crate::journal::{Entry, PIECE, Piece, state_root};
+use crate::display::escape_inline;
+use crate::journal::{Entry, Piece, SUBTREE_ENTRIES, state_root};
 use crate::limits::{MAX_PROOF_BYTES, MAX_PROOF_ENTRIES};
 use crate::operation::{Namespace, Version};
 use crate::receipt::{Certification, Certified, Demands, ReceiptFault};
@@ -132,7 +132,7 @@ type Answer = (Vec<state::Entry>, Option<Vec<u8>>);
 
 impl Question {
     /// The inclusive lower bound of the query, encoded like a [`StateKey`].
-    pub(crate) fn begins(&self) -> Vec<u8> {
+    pub(crate) fn start_key(&self) -> Vec<u8> {
         match self {
             Self::Key(key) => key.as_bytes().to_vec(),
             Self::Prefix {
@@ -149,7 +149,7 @@ impl Question {
     }
 
     /// Whether `key` matches the query. Ignores the `after` cursor.
-    pub(crate) fn asks(&self, key: &StateKey) -> bool {
+    pub(crate) fn matches_key(&self, key: &StateKey) -> bool {
         match self {
             Self::Key(asked) => asked == key,
             Self::Prefix { namespace, prefix, .. } => {
@@ -180,7 +180,7 @@ impl StateProof {
     /// # Errors
     /// The first check that fails, or the first requirement of `demands` that is not met.
     pub fn verify(&self, genesis: &Block, demands: &Demands) -> Result<ProvenState, ProofFault> {
-        let certified = self.certification.judge(genesis, demands.trust)?;
+        let certified = self.certification.verify(genesis, demands.trust)?;
         if certified.same_state_to < self.height {
             return Err(ProofFault::Later(self.height));
         }
@@ -189,10 +189,10 @@ impl StateProof {
         if state_root(self.size, &entries, &self.bits) != certified.executed.state_root {
             return Err(ProofFault::StateRoot);
         }
-        let shown = self.shown.iter().map(|shown| self.expect(shown, &entries));
+        let shown = self.shown.iter().map(|shown| self.verify_entry(shown, &entries));
         let shown = shown.collect::<Result<Vec<Entry>, ProofFault>>()?;
-        let (answer, next) = self.answer(&shown)?;
-        certified.meet(demands)?;
+        let (answer, next) = self.verify_coverage(&shown)?;
+        certified.check_policy(demands)?;
         if let Some(not_before) = demands.not_before {
             // A recent certificate can cover an old state, so check the state's age too.
             if certified.executed_by < not_before {
@@ -223,7 +223,7 @@ impl StateProof {
 
     /// Checks that the entry is in the tree with root `entries` and was active at the proof's height or later, and
     /// decodes it.
-    fn expect(&self, shown: &Shown, entries: &Hash) -> Result<Entry, ProofFault> {
+    fn verify_entry(&self, shown: &Shown, entries: &Hash) -> Result<Entry, ProofFault> {
         let read = |place: &Place| {
             if self.path_root(place)? != *entries {
                 return Err(ProofFault::StateRoot);
@@ -235,18 +235,18 @@ impl StateProof {
         let held = match &shown.held {
             Held::Still { bits, path } => {
                 let proof = InclusionProof {
-                    index: index.div_euclid(PIECE),
-                    count: self.size.div_ceil(PIECE),
+                    index: index.div_euclid(SUBTREE_ENTRIES),
+                    count: self.size.div_ceil(SUBTREE_ENTRIES),
                     path: path.clone(),
                 };
-                proof.root(Piece::leaf(bits)) == Some(self.bits) && Piece::holds(bits, index)
+                proof.root(Piece::leaf(bits)) == Some(self.bits) && Piece::is_active(bits, index)
             }
             Held::Until(place) => {
                 let later = read(place)?;
                 later.supersedes == Some(index) && later.height > self.height
             }
         };
-        if held && entry.holds() {
+        if held && entry.starts_active() {
             Ok(entry)
         } else {
             Err(ProofFault::Superseded)
@@ -254,13 +254,13 @@ impl StateProof {
     }
 
     /// Checks that the entries cover the query without gaps or extras, and returns the result.
-    fn answer(&self, shown: &[Entry]) -> Result<Answer, ProofFault> {
+    fn verify_coverage(&self, shown: &[Entry]) -> Result<Answer, ProofFault> {
         let mut shown = shown.iter().zip(self.shown.iter().map(|shown| &shown.value));
         let (first, value) = shown.next().ok_or(ProofFault::Incomplete)?;
-        let begin = self.question.begins();
+        let begin = self.question.start_key();
         let mut answer = Vec::new();
         match (first.key.as_ref().filter(|key| key.as_bytes() == begin), value) {
-            (Some(key), Some(value)) => answer.push(self.value(key, first, value)?),
+            (Some(key), Some(value)) => answer.push(self.verify_value(key, first, value)?),
             (None, None) if first.key.as_ref().is_none_or(|key| key.as_bytes() < begin.as_slice()) => {}
             _ => return Err(ProofFault::Value),
         }
@@ -269,23 +269,23 @@ impl StateProof {
                 .next()
                 .map_or(Ok((answer, None)), |_| Err(ProofFault::Superfluous));
         }
-        let mut next = self.next(first)?;
+        let mut next = self.successor(first)?;
         if next.is_some_and(|next| next.as_bytes() < begin.as_slice()) {
             return Err(ProofFault::Incomplete);
         }
         // Each key must be the successor of the previous one, so none can be omitted.
         for (entry, value) in shown {
             let asked = next
-                .filter(|next| self.question.asks(next))
+                .filter(|next| self.question.matches_key(next))
                 .ok_or(ProofFault::Superfluous)?;
             let value = value.as_ref().ok_or(ProofFault::Value)?;
             if entry.key.as_ref() != Some(asked) {
                 return Err(ProofFault::Incomplete);
             }
-            answer.push(self.value(asked, entry, value)?);
-            next = self.next(entry)?;
+            answer.push(self.verify_value(asked, entry, value)?);
+            next = self.successor(entry)?;
         }
-        if !next.is_some_and(|next| self.question.asks(next)) {
+        if !next.is_some_and(|next| self.question.matches_key(next)) {
             return Ok((answer, None));
         }
         let last = answer.last().map(|entry| entry.key.clone());
@@ -293,14 +293,14 @@ impl StateProof {
     }
 
     /// The successor of `entry`'s key. Fails if that link is newer than the proof's height.
-    fn next<'e>(&self, entry: &'e Entry) -> Result<Option<&'e StateKey>, ProofFault> {
+    fn successor<'e>(&self, entry: &'e Entry) -> Result<Option<&'e StateKey>, ProofFault> {
         if entry.link.since > self.height {
             return Err(ProofFault::Later(entry.link.since));
         }
         Ok(entry.link.next.as_ref())
     }
 
-    fn value(&self, key: &StateKey, entry: &Entry, value: &[u8]) -> Result<state::Entry, ProofFault> {
+    fn verify_value(&self, key: &StateKey, entry: &Entry, value: &[u8]) -> Result<state::Entry, ProofFault> {
         let version: Version = entry.link.version;
         if entry.link.value != Some(value_hash(value)) {
             return Err(ProofFault::Value);
@@ -325,9 +325,9 @@ impl fmt::Display for Question {
                 prefix,
                 after,
             } => {
-                write!(f, "keys {namespace}/{}*", in_line(prefix))?;
+                write!(f, "keys {namespace}/{}*", escape_inline(prefix))?;
                 match after {
-                    Some(after) => write!(f, " after {}", in_line(after)),
+                    Some(after) => write!(f, " after {}", escape_inline(after)),
                     None => Ok(()),
                 }
             }
@@ -340,7 +340,7 @@ impl fmt::Display for ProvenState {
         let height = self.height;
         match (&self.question, self.entries.as_slice()) {
             (Question::Key(key), [entry]) => {
-                let value = in_line(&entry.value);
+                let value = escape_inline(&entry.value);
                 write!(
                     f,
                     "after block {height}, {key} held {value}, written in {}",

@@ -57,7 +57,7 @@ pub fn check(
     entries: &[SignatureEntry],
     statement: &dyn Fn(Slot) -> Hash,
 ) -> Result<(), QuorumFault> {
-    check_unless(&membership.electorate(), entries, statement, false)
+    check_with_voter_set(&membership.electorate(), entries, statement, false)
 }
 
 /// Like [`check`], but takes a voter set. Pass `verified = true` to skip signature verification if each signature has
@@ -65,7 +65,7 @@ pub fn check(
 ///
 /// # Errors
 /// See [`check`].
-pub fn check_unless(
+pub fn check_with_voter_set(
     electorate: &Electorate,
     entries: &[SignatureEntry],
     statement: &dyn Fn(Slot) -> Hash,
@@ -82,7 +82,7 @@ pub fn check_unless(
     let mut claims = Vec::with_capacity(entries.len());
     for entry in entries {
         claims.push(SignedHash {
-            key: key_of(electorate, entry)?,
+            key: signer_key(electorate, entry)?,
             hash: statement(entry.slot),
             signature: entry.signature,
         });
@@ -102,18 +102,18 @@ pub fn check_unless(
             .filter(|(entry, _)| entry.slot == voter.slot);
         of_slot.any(|(_, claim)| claim.key == voter.key)
     };
-    demand(&electorate.voters, signed)?;
+    require_majority(&electorate.voters, signed)?;
     if electorate.outgoing.is_empty() {
         return Ok(());
     }
-    demand(&electorate.outgoing, signed)
+    require_majority(&electorate.outgoing, signed)
 }
 
 /// Checks that `signed` is true for a majority of `voters`.
 ///
 /// # Errors
 /// [`QuorumError::NoMajority`] otherwise.
-pub fn demand(voters: &[Voter], signed: impl Fn(&Voter) -> bool) -> Result<(), QuorumFault> {
+pub fn require_majority(voters: &[Voter], signed: impl Fn(&Voter) -> bool) -> Result<(), QuorumFault> {
     let (have, of) = (voters.iter().filter(|voter| signed(voter)).count(), voters.len());
     if have >= majority(of) {
         Ok(())
@@ -123,7 +123,7 @@ pub fn demand(voters: &[Voter], signed: impl Fn(&Voter) -> bool) -> Result<(), Q
 }
 
 /// The key that must verify `entry`.
-fn key_of(electorate: &Electorate, entry: &SignatureEntry) -> Result<PublicKey, QuorumFault> {
+fn signer_key(electorate: &Electorate, entry: &SignatureEntry) -> Result<PublicKey, QuorumFault> {
     let named = electorate.signer(entry).ok_or(QuorumFault::NotAVoter(entry.slot))?;
     let mut others = electorate.voters.iter().filter(|voter| voter.slot == entry.slot);
     if entry.outgoing && others.any(|other| other.key == named.key) {

@@ -91,9 +91,9 @@ impl Receipt {
             return Err(ReceiptFault::WrongNetwork);
         }
         let transaction = transaction.verify().map_err(|_| ReceiptFault::SenderSignature)?;
-        let certified = self.certification.judge(genesis, demands.trust)?;
-        let version = self.locate(transaction.id(), &certified.executed)?;
-        certified.meet(demands)?;
+        let certified = self.certification.verify(genesis, demands.trust)?;
+        let version = self.verify_result(transaction.id(), &certified.executed)?;
+        certified.check_policy(demands)?;
         Ok(Proven {
             transaction,
             outcome: self.outcome,
@@ -103,7 +103,7 @@ impl Receipt {
     }
 
     /// Checks that the result leads to `executed.results_chain`, and derives the transaction's height and position.
-    fn locate(&self, id: TransactionId, executed: &Executed) -> Result<Version, ReceiptFault> {
+    fn verify_result(&self, id: TransactionId, executed: &Executed) -> Result<Version, ReceiptFault> {
         let result = TransactionResult {
             id,
             outcome: self.outcome,

@@ -15,7 +15,7 @@ use crate::membership::{Membership, MembershipRecord};
 
 /// The minimum increase in term at a forced recovery. It exceeds the number of elections that the excluded nodes could
 /// ever hold, so none of their blocks can be mistaken for one of the recovered chain.
-pub const RECOVERY_LEAP: u64 = 1 << 24;
+pub const RECOVERY_TERM_JUMP: u64 = 1 << 24;
 
 /// A request to make one surviving node the only voter, which the organisations' administrators sign.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -61,7 +61,7 @@ impl Reason {
     /// Whether this failure is the transaction's definitive outcome. A leader may include a transaction again after it
     /// was applied. That occurrence fails as expired or duplicate, which says nothing about the first one.
     #[must_use]
-    pub const fn is_last_word(self) -> bool {
+    pub const fn is_definitive(self) -> bool {
         !matches!(self, Self::Expired | Self::Duplicate)
     }
 }

@@ -34,9 +34,9 @@ struct InForce {
     hash: Hash,
     membership: Arc<Membership>,
     /// The change in progress, if this is a `Joint` block.
-    asked: Option<Asked>,
+    pending_change: Option<Asked>,
     /// Whether the block's term has an elected leader. False for the genesis block and for a forced recovery.
-    led: bool,
+    has_leader: bool,
 }
 
 /// A membership change whose `Final` block is still to come.
@@ -48,7 +48,7 @@ struct Asked {
 }
 
 impl InForce {
-    fn of(block: &Block) -> Result<Self, Fault> {
+    fn from_block(block: &Block) -> Result<Self, Fault> {
         let Items::Membership(record) = &block.body().items else {
             return Err(Fault::NoMembership(block.header().height));
         };
@@ -60,11 +60,11 @@ impl InForce {
             MembershipRecord::Genesis(_) | MembershipRecord::Final { .. } | MembershipRecord::Recovery { .. } => None,
         };
         Ok(Self {
-            led: block.header().height > Height::ZERO && block.recovery().is_none(),
+            has_leader: block.header().height > Height::ZERO && block.recovery().is_none(),
             height: block.header().height,
             hash: block.hash(),
             membership: Arc::new(record.membership().clone()),
-            asked,
+            pending_change: asked,
         })
     }
 }
@@ -166,7 +166,7 @@ impl ChainTip {
             header: header.clone(),
             hash: block.hash(),
             frontier,
-            in_force: Arc::new(InForce::of(block)?),
+            in_force: Arc::new(InForce::from_block(block)?),
         })
     }
 
@@ -186,7 +186,7 @@ impl ChainTip {
             header,
             hash,
             frontier,
-            in_force: Arc::new(InForce::of(in_force)?),
+            in_force: Arc::new(InForce::from_block(in_force)?),
         })
     }
 
@@ -244,7 +244,7 @@ impl ChainTip {
             kind,
             body_root: body.root(),
             item_count: body.items.count(),
-            membership: self.membership_of(kind, height),
+            membership: self.membership_height_for(kind, height),
             time,
             proposer,
             executed,
@@ -260,15 +260,15 @@ impl ChainTip {
     /// # Errors
     /// The first rule that the block breaks.
     pub fn check(&self, block: &Block) -> Result<Self, Fault> {
-        self.check_among(block, &NoAncestors)
+        self.check_with_ancestors(block, &NoAncestors)
     }
 
     /// Like [`Self::check`], with access to earlier blocks for validating a certificate.
     ///
     /// # Errors
     /// The first rule that the block breaks.
-    pub fn check_among(&self, block: &Block, ancestors: &dyn Ancestors) -> Result<Self, Fault> {
-        self.check_with(block, Some(ancestors))
+    pub fn check_with_ancestors(&self, block: &Block, ancestors: &dyn Ancestors) -> Result<Self, Fault> {
+        self.check_and_extend(block, Some(ancestors))
     }
 
     /// Like [`Self::check`], but does not verify certificates, so it needs no earlier blocks. Use it for a block that
@@ -277,7 +277,7 @@ impl ChainTip {
     /// # Errors
     /// The first rule that the block breaks.
     pub fn check_stored(&self, block: &Block) -> Result<Self, Fault> {
-        self.check_with(block, None)
+        self.check_and_extend(block, None)
     }
 
     /// Like [`Self::check_with_ancestors`], but skips the proposer's signature. The caller must verify that under this
@@ -285,24 +285,24 @@ impl ChainTip {
     ///
     /// # Errors
     /// The first rule that the block breaks.
-    pub fn check_signed(&self, block: &Block, ancestors: &dyn Ancestors) -> Result<Self, Fault> {
-        self.judge(block, Some(ancestors))?;
+    pub fn check_except_signature(&self, block: &Block, ancestors: &dyn Ancestors) -> Result<Self, Fault> {
+        self.check_rules(block, Some(ancestors))?;
         self.extend(block)
     }
 
-    fn check_with(&self, block: &Block, ancestors: Option<&dyn Ancestors>) -> Result<Self, Fault> {
-        self.judge(block, ancestors)?;
+    fn check_and_extend(&self, block: &Block, ancestors: Option<&dyn Ancestors>) -> Result<Self, Fault> {
+        self.check_rules(block, ancestors)?;
         check_proposer(&self.in_force.membership, block)?;
         self.extend(block)
     }
 
     /// Checks every rule except the proposer's signature.
-    fn judge(&self, block: &Block, ancestors: Option<&dyn Ancestors>) -> Result<(), Fault> {
+    fn check_rules(&self, block: &Block, ancestors: Option<&dyn Ancestors>) -> Result<(), Fault> {
         let header = block.header();
-        self.check_place(header)?;
+        self.check_parent_link(header)?;
         self.check_term(header, block.recovery().is_some())?;
         self.check_executed(header)?;
-        if header.membership != self.membership_of(header.kind, header.height) {
+        if header.membership != self.membership_height_for(header.kind, header.height) {
             return Err(Fault::WrongMembershipHeight(header.membership));
         }
         if block.size() > MAX_BLOCK_BYTES {
@@ -327,7 +327,7 @@ impl ChainTip {
         Ok(())
     }
 
-    fn check_place(&self, header: &Header) -> Result<(), Fault> {
+    fn check_parent_link(&self, header: &Header) -> Result<(), Fault> {
         if header.version != self.header.version {
             return Err(Fault::WrongVersion(header.version));
         }
@@ -374,7 +374,7 @@ impl ChainTip {
             }
             return Ok(());
         }
-        let led = self.in_force.led || self.in_force.height < parent.height;
+        let led = self.in_force.has_leader || self.in_force.height < parent.height;
         if header.term != parent.term || !led {
             return Err(Fault::TermNotOpened(header.term));
         }
@@ -438,7 +438,7 @@ impl ChainTip {
         } else {
             ancestors.membership(header.membership).ok_or(unknown)?
         };
-        certificate::judge(certificate, &header, &membership).map_err(Fault::Certificate)
+        certificate::verify(certificate, &header, &membership).map_err(Fault::Certificate)
     }
 
     /// Returns the tip after `block` without validating it, for a block that was built locally or validated earlier.
@@ -447,14 +447,14 @@ impl ChainTip {
     /// If a membership block contains no membership record.
     pub fn extend(&self, block: &Block) -> Result<Self, Fault> {
         let in_force = if block.header().kind == Kind::Membership {
-            Arc::new(InForce::of(block)?)
+            Arc::new(InForce::from_block(block)?)
         } else {
             Arc::clone(&self.in_force)
         };
-        Ok(self.grown(block.header(), block.hash(), in_force))
+        Ok(self.with_appended(block.header(), block.hash(), in_force))
     }
 
-    fn grown(&self, header: &Header, hash: Hash, in_force: Arc<InForce>) -> Self {
+    fn with_appended(&self, header: &Header, hash: Hash, in_force: Arc<InForce>) -> Self {
         let mut frontier = self.frontier.clone();
         frontier.push(chain_leaf(&hash));
         let header = header.clone();
@@ -466,7 +466,7 @@ impl ChainTip {
         }
     }
 
-    fn membership_of(&self, kind: Kind, height: Height) -> Height {
+    fn membership_height_for(&self, kind: Kind, height: Height) -> Height {
         if kind == Kind::Membership {
             height
         } else {

@@ -91,7 +91,7 @@ pub enum ArrivalError {
     },
 }
 
-fn failed(path: &std::path::Path) -> impl FnOnce(io::Error) -> ArrivalError + use<> {
+fn file_error(path: &std::path::Path) -> impl FnOnce(io::Error) -> ArrivalError + use<> {
     let path = path.to_owned();
     move |source| ArrivalError::File { path, source }
 }

@@ -83,7 +83,7 @@ impl<'de> Deserialize<'de> for StateKey {
 /// Formats as `namespace/key`, escaping the key if it is not printable.
 impl fmt::Display for StateKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.namespace(), display::in_line(self.key()))
+        write!(f, "{}/{}", self.namespace(), display::escape_inline(self.key()))
     }
 }
 
@@ -195,7 +195,7 @@ impl Digesting {
 
     /// Converts a stored value into the form that execution reads.
     #[must_use]
-    pub fn held(self, stored: StoredValue) -> Held {
+    pub fn prior_value(self, stored: StoredValue) -> Held {
         Held {
             version: stored.version,
             stand_in: self.stand_in(stored.value).into_owned(),

@@ -68,15 +68,15 @@ struct Inner {
     /// The ranges that are absent because of state sync or pruning.
     missing: Mutex<Missing>,
     /// The heights of the snapshots being served, which limit pruning.
-    offered: Mutex<Vec<Height>>,
+    snapshot_pins: Mutex<Vec<Height>>,
     /// Held while writing derived records, because backfill and execution may index the same transaction id.
-    deriving: Mutex<()>,
+    derived_write_lock: Mutex<()>,
     /// The reason why the store rejects writes, once it does.
     poison: OnceLock<String>,
     executor_exists: AtomicBool,
     /// Cached subtree roots of the Merkle tree under `chain_root`.
-    pieces: Mutex<Pieces>,
-    reclaimer: Mutex<Reclaimer>,
+    chain_subtrees: Mutex<Pieces>,
+    blob_gc: Mutex<Reclaimer>,
     /// Whether the log had a corrupt tail when the store was opened.
     cut_at_opening: bool,
 }
@@ -87,7 +87,7 @@ struct Position {
     executed: Height,
     /// The replay-protection set has every executed transaction that expires after this time. `None` until a block is
     /// executed through this handle.
-    remembers_after: Option<TimeMs>,
+    replay_set_complete_after: Option<TimeMs>,
 }
 
 impl Store {
@@ -176,7 +176,7 @@ impl Store {
         let executed = read_executed(&database)?.map_or(Height::ZERO, |executed| executed.height);
         let log::repair::End { tip, damaged } = log::repair::read_end(&database, executed)?;
         if damaged && database.is_writable() {
-            log::repair::cut_damaged(&database, tip)?;
+            log::repair::truncate_corrupt_tail(&database, tip)?;
         }
         let database = Arc::new(database);
         let trigger = usize::try_from(settings.merge_at).unwrap_or(1);
@@ -188,15 +188,15 @@ impl Store {
             position: Mutex::new(Position {
                 tip,
                 executed,
-                remembers_after: None,
+                replay_set_complete_after: None,
             }),
             missing: Mutex::new(Missing::read(&database)?),
-            offered: Mutex::default(),
-            deriving: Mutex::new(()),
+            snapshot_pins: Mutex::default(),
+            derived_write_lock: Mutex::new(()),
             poison: OnceLock::new(),
             executor_exists: AtomicBool::new(false),
-            pieces: Mutex::default(),
-            reclaimer: Mutex::default(),
+            chain_subtrees: Mutex::default(),
+            blob_gc: Mutex::default(),
             cut_at_opening: damaged,
             database,
         })))
@@ -223,7 +223,7 @@ impl Store {
     /// Whether the log had a corrupt tail when the store was opened. That tail, which lies above the executed height,
     /// was truncated (or is ignored, if the store is read-only).
     #[must_use]
-    pub fn cut_at_opening(&self) -> bool {
+    pub fn had_corrupt_tail(&self) -> bool {
         self.0.cut_at_opening
     }
 
@@ -292,12 +292,12 @@ impl Store {
         self.0.missing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn offered(&self) -> MutexGuard<'_, Vec<Height>> {
-        self.0.offered.lock().unwrap_or_else(PoisonError::into_inner)
+    fn snapshot_pins(&self) -> MutexGuard<'_, Vec<Height>> {
+        self.0.snapshot_pins.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn deriving(&self) -> MutexGuard<'_, ()> {
-        self.0.deriving.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_derived_writes(&self) -> MutexGuard<'_, ()> {
+        self.0.derived_write_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn claim_executor(&self) -> Result<(), StoreError> {
@@ -348,14 +348,14 @@ fn read_meta<T>(
 }
 
 fn decoded<T>(family: Family, key: &[u8], result: Result<T, codec::DecodeError>) -> Result<T, StoreError> {
-    result.map_err(|error| damaged(family, key, RecordDamage::Decode(error)))
+    result.map_err(|error| corrupt_record(family, key, RecordDamage::Decode(error)))
 }
 
 fn required<T>(record: Option<T>, family: Family, key: &[u8]) -> Result<T, StoreError> {
-    record.ok_or_else(|| damaged(family, key, RecordDamage::Missing))
+    record.ok_or_else(|| corrupt_record(family, key, RecordDamage::Missing))
 }
 
-fn damaged(family: Family, key: &[u8], error: RecordDamage) -> StoreError {
+fn corrupt_record(family: Family, key: &[u8], error: RecordDamage) -> StoreError {
     StoreError::DamagedRecord {
         family: family.name(),
         key: key.escape_ascii().to_string(),

@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 pub use self::manifest::{Manifest, SignedManifest};
 use crate::certificate::Certificate;
 use crate::codec;
-use crate::limits::{MAX_BLOCK_TRANSACTIONS, MAX_HEADER_RUN};
+use crate::limits::{MAX_BLOCK_TRANSACTIONS, MAX_HEADER_BATCH};
 use crate::result::Outcome;
 
 /// Consecutive headers, with a certificate that proves the last one final.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderRun {
     /// The headers, in ascending order of height.
-    #[serde(deserialize_with = "codec::at_most::<_, _, MAX_HEADER_RUN>")]
+    #[serde(deserialize_with = "codec::at_most::<_, _, MAX_HEADER_BATCH>")]
     pub links: Vec<HeaderLink>,
     /// Of the last one.
     pub certificate: Certificate,

@@ -36,14 +36,14 @@ pub struct TransactionBody {
     /// The transaction fails as expired in any block with this time or a later one.
     pub expires_at: TimeMs,
     /// The operations, which are applied in order and atomically.
-    #[serde(deserialize_with = "operations")]
+    #[serde(deserialize_with = "deserialize_operations")]
     pub operations: Vec<Operation>,
     /// Up to 1024 bytes for the sender's own use.
     #[serde(with = "serde_bytes")]
     pub memo: Vec<u8>,
 }
 
-fn operations<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<Operation>, D::Error> {
+fn deserialize_operations<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Vec<Operation>, D::Error> {
     codec::at_most::<D, _, MAX_OPERATIONS>(deserializer)
 }
 

@@ -38,7 +38,7 @@ use driver::Audit;
 use partial::Absent;
 use quipu_crypto::id::{Height, Incarnation};
 use raw_store::Copy;
-pub(crate) use raw_store::{Refusal, find};
+pub(crate) use raw_store::{Refusal, find_database};
 use replay::Replay;
 pub use report::{Finding, Kind, Level, Place, Progress, Report, Step, VerifyError, VerifyOptions};
 use scratch::Scratch;
@@ -73,13 +73,13 @@ pub fn run(
 ///
 /// # Errors
 /// Like [`run`].
-pub fn judge_image(
+pub fn verify_snapshot(
     dir: &Path,
     genesis: &Block,
     signed: SignedManifest,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<(Report, ImageVerdict), VerifyError> {
-    let mut image = Some(Suspect::of(signed));
+    let mut image = Some(Suspect::new(signed));
     let report = run_with(dir, genesis, VerifyOptions::default(), &mut image, progress)?;
     Ok((report, image.map_or(ImageVerdict::Open, Suspect::verdict)))
 }
@@ -92,7 +92,7 @@ fn run_with(
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Report, VerifyError> {
     let tip = ChainTip::genesis(genesis).map_err(VerifyError::Genesis)?;
-    let scratch = Scratch::open(options.scratch.as_deref()).map_err(no_scratch)?;
+    let scratch = Scratch::open(options.scratch.as_deref()).map_err(scratch_io_error)?;
     let copy = match Copy::open(dir, scratch.path()) {
         Ok(copy) => copy,
         Err(Refusal::Error(error)) => return Err(error),
@@ -111,7 +111,7 @@ fn audit_copy(
     image: &mut Option<Suspect>,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Report, VerifyError> {
-    let absent = Absent::of(copy);
+    let absent = Absent::read(copy);
     let mut blocks = match Blocks::new(copy, options.level, absent) {
         Ok(blocks) => blocks,
         Err(flaw) => {
@@ -122,29 +122,29 @@ fn audit_copy(
     let first = Blocks::new(copy, Level::Bodies, absent)
         .ok()
         .and_then(|mut blocks| blocks.read(Height::ZERO).ok()?);
-    if let Some(finding) = first.and_then(|first| not_of(first, genesis)) {
+    if let Some(finding) = first.and_then(|first| check_genesis_network(first, genesis)) {
         return Ok(Report::refused(options.level, vec![finding]));
     }
-    let whole = absent.is_none() && options.level == Level::Replay;
+    let whole = absent.is_empty() && options.level == Level::Replay;
     let stored_at = side_data::executed_height(copy);
     let replay = whole.then(|| match image {
         // Checking a snapshot needs every record that a node stores, including the journal entries.
-        Some(_) => Replay::whole(&scratch.join("replay"), genesis),
+        Some(_) => Replay::storing_all(&scratch.join("replay"), genesis),
         None => Replay::scratch(scratch, genesis, stored_at),
     });
-    let trail = Trail::new(scratch, &tip).map_err(no_scratch)?;
+    let trail = Trail::new(scratch, &tip).map_err(scratch_io_error)?;
     let mut audit = Audit::new(&mut blocks, tip, trail, options, progress)?;
     audit.replay = replay.transpose()?;
     audit.copy = Some(copy);
-    audit.image = image.take();
+    audit.snapshot_check = image.take();
     audit.stored_at = stored_at;
     audit.report.executed = audit.stored_at.unwrap_or_default();
-    audit.blocks()?;
-    audit.rest();
-    *image = audit.image.take();
-    audit.report.unchecked.extend(absent.words());
+    audit.verify_blocks()?;
+    audit.check_side_data();
+    *image = audit.snapshot_check.take();
+    audit.report.unchecked.extend(absent.unchecked_notes());
     audit.report.unchecked.extend(copy.unchecked());
-    audit.report.partial = !absent.is_none() && audit.report.level != Level::Headers;
+    audit.report.partial = !absent.is_empty() && audit.report.level != Level::Headers;
     audit.finish()
 }
 
@@ -159,10 +159,10 @@ pub fn run_source(
     options: VerifyOptions,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Report, VerifyError> {
-    let scratch = Scratch::open(options.scratch.as_deref()).map_err(no_scratch)?;
+    let scratch = Scratch::open(options.scratch.as_deref()).map_err(scratch_io_error)?;
     let replay = (options.level == Level::Replay).then(|| Replay::scratch(scratch.path(), genesis, None));
     let replay = replay.transpose()?;
-    alone(source, genesis, replay, scratch.path(), options, progress)
+    audit_source(source, genesis, replay, scratch.path(), options, progress)
 }
 
 /// Like [`run_source`], but keeps the replay as a node's store with the given incarnation, in the new directory `into`.
@@ -179,17 +179,17 @@ pub fn import(
     options: VerifyOptions,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Report, VerifyError> {
-    let scratch = Scratch::open(None).map_err(no_scratch)?;
-    let replay = Replay::kept(into, genesis, incarnation)?;
+    let scratch = Scratch::open(None).map_err(scratch_io_error)?;
+    let replay = Replay::for_import(into, genesis, incarnation)?;
     let options = VerifyOptions {
         level: Level::Replay,
         ..options
     };
-    alone(source, genesis, Some(replay), scratch.path(), options, progress)
+    audit_source(source, genesis, Some(replay), scratch.path(), options, progress)
 }
 
 /// Verifies a source that has only blocks, without stored records.
-fn alone(
+fn audit_source(
     source: &mut dyn Source,
     genesis: &Block,
     replay: Option<Replay>,
@@ -198,36 +198,36 @@ fn alone(
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Report, VerifyError> {
     let tip = ChainTip::genesis(genesis).map_err(VerifyError::Genesis)?;
-    let trail = Trail::new(scratch, &tip).map_err(no_scratch)?;
+    let trail = Trail::new(scratch, &tip).map_err(scratch_io_error)?;
     let mut audit = Audit::new(source, tip, trail, options, progress)?;
     audit.replay = replay;
-    audit.blocks()?;
+    audit.verify_blocks()?;
     if let Some(replay) = &mut audit.replay {
         replay.finish()?;
         audit.report.executed = audit.report.height;
     }
-    audit.uncertified();
+    audit.report_uncertified();
     audit.report.committed = audit.committed();
     audit.finish()
 }
 
 #[allow(clippy::needless_pass_by_value)] // `map_err` passes the error by value
-fn no_scratch(error: std::io::Error) -> VerifyError {
+fn scratch_io_error(error: std::io::Error) -> VerifyError {
     VerifyError::Scratch(error.to_string())
 }
 
 /// Returns a finding if `first` is a well-formed block 0 of a different network than `genesis`.
 ///
 /// If the two share a node key, the genesis file was probably meant for this network, so the finding blames the file.
-pub(crate) fn not_of(first: RawBlock, genesis: &Block) -> Option<Finding> {
-    let Read::Whole(found) = first.open(Height::ZERO).ok()? else {
+pub(crate) fn check_genesis_network(first: RawBlock, genesis: &Block) -> Option<Finding> {
+    let Read::Whole(found) = first.decode_at(Height::ZERO).ok()? else {
         return None;
     };
-    stranger(&found, &ChainTip::genesis(genesis).ok()?)
+    network_mismatch(&found, &ChainTip::genesis(genesis).ok()?)
 }
 
 /// The finding for a well-formed block 0 whose network id differs from that of `genesis`, if it does.
-fn stranger(found: &Block, genesis: &ChainTip) -> Option<Finding> {
+fn network_mismatch(found: &Block, genesis: &ChainTip) -> Option<Finding> {
     let (found_id, given_id) = (found.header().network, genesis.network());
     if found_id == given_id {
         return None;

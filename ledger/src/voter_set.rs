@@ -40,7 +40,7 @@ pub struct Voter {
 }
 
 impl Voter {
-    pub(crate) fn of(node: &Node) -> Self {
+    pub(crate) fn from_node(node: &Node) -> Self {
         Self {
             slot: node.slot,
             name: node.name.clone(),
@@ -76,8 +76,8 @@ impl Membership {
     #[must_use]
     pub fn electorate(&self) -> Electorate {
         Electorate {
-            voters: self.voters().map(Voter::of).collect(),
-            outgoing: self.outgoing.iter().map(Voter::of).collect(),
+            voters: self.voters().map(Voter::from_node).collect(),
+            outgoing: self.outgoing.iter().map(Voter::from_node).collect(),
         }
     }
 }

@@ -23,7 +23,7 @@ use self::create::Folder;
 pub use self::restore::{RestoreError, Restored, restore};
 use crate::clock;
 use crate::config::ConfigFile;
-use crate::limits::AWAIT_WAIT;
+use crate::limits::LONG_POLL_TIMEOUT;
 use crate::telemetry::status::SharedStatus;
 
 /// Creates backups of a running node. Cheap to clone.
@@ -45,7 +45,7 @@ struct Job {
 }
 
 impl Job {
-    const fn runs(&self) -> bool {
+    const fn is_running(&self) -> bool {
         matches!(self.state, BackupState::Running { .. })
     }
 }
@@ -56,8 +56,8 @@ impl Backups {
     pub fn new(dir: &Path, config: &ConfigFile, store: Store, status: Arc<SharedStatus>) -> Self {
         let folder = Folder {
             dir: dir.join(&config.backup.dir),
-            floor: config.min_free(),
-            in_memory: u64::try_from(config.store().write_buffers).unwrap_or(u64::MAX),
+            min_free: config.min_free(),
+            write_buffer_bytes: u64::try_from(config.store().write_buffers).unwrap_or(u64::MAX),
         };
         let (last, _) = watch::channel(None);
         Self(Arc::new(Inner {
@@ -71,15 +71,15 @@ impl Backups {
     /// Starts the backup `id` if it is new, and responds with its state when it finishes or after a timeout. The client
     /// polls by repeating the request with the same id.
     pub async fn answer(&self, caller: PublicKey, id: [u8; 16]) -> Answer {
-        if let Err(refusal) = tokio::task::block_in_place(|| self.0.check(caller)) {
+        if let Err(refusal) = tokio::task::block_in_place(|| self.0.authorise(caller)) {
             return Answer::Unavailable(refusal);
         }
         let mut last = self.0.last.subscribe();
-        if self.begins(id) {
+        if self.try_claim(id) {
             self.spawn(id);
         }
-        let is_over = |job: &Option<Job>| !job.as_ref().is_some_and(|job| job.id == id && job.runs());
-        let _ = tokio::time::timeout(AWAIT_WAIT, last.wait_for(is_over)).await;
+        let is_over = |job: &Option<Job>| !job.as_ref().is_some_and(|job| job.id == id && job.is_running());
+        let _ = tokio::time::timeout(LONG_POLL_TIMEOUT, last.wait_for(is_over)).await;
         let state = match &*last.borrow() {
             Some(job) if job.id == id => job.state.clone(),
             _ => BackupState::Failed(
@@ -90,9 +90,9 @@ impl Backups {
     }
 
     /// Records `id` as the running backup and returns true, unless it is the latest id or a backup is running.
-    fn begins(&self, id: [u8; 16]) -> bool {
+    fn try_claim(&self, id: [u8; 16]) -> bool {
         self.0.last.send_if_modified(|last| {
-            let begins = !last.as_ref().is_some_and(|job| job.id == id || job.runs());
+            let begins = !last.as_ref().is_some_and(|job| job.id == id || job.is_running());
             if begins {
                 let state = BackupState::Running { done: 0, total: 0 };
                 *last = Some(Job { id, state });
@@ -105,26 +105,26 @@ impl Backups {
     fn spawn(&self, id: [u8; 16]) {
         let inner = Arc::clone(&self.0);
         let work = move || {
-            crate::priority::be_least_urgent();
-            let state = inner.make(id);
-            inner.tell(id, state);
+            crate::priority::lower_thread_priority();
+            let state = inner.create_backup(id);
+            inner.publish_state(id, state);
         };
         if let Err(error) = thread::Builder::new().name("backup".to_owned()).spawn(work) {
             let state = BackupState::Failed(format!("cannot start the backup thread: {error}"));
-            self.0.tell(id, state);
+            self.0.publish_state(id, state);
         }
     }
 }
 
 impl Inner {
-    fn tell(&self, id: [u8; 16], state: BackupState) {
+    fn publish_state(&self, id: [u8; 16], state: BackupState) {
         self.last.send_replace(Some(Job { id, state }));
     }
 
-    fn make(&self, id: [u8; 16]) -> BackupState {
+    fn create_backup(&self, id: [u8; 16]) -> BackupState {
         let node = self.status.get().name;
-        let progress = &mut |done, total| self.tell(id, BackupState::Running { done, total });
-        match self.folder.make(&self.store, &node, clock::wall(), progress) {
+        let progress = &mut |done, total| self.publish_state(id, BackupState::Running { done, total });
+        match self.folder.create_backup(&self.store, &node, clock::wall(), progress) {
             Ok((dir, manifest)) => {
                 let standing = manifest.standing;
                 tracing::info!(dir = %dir.display(), tip = %standing.tip, "backup created");
@@ -145,9 +145,10 @@ impl Inner {
     }
 
     /// Checks that `caller` is the administrator of the organisation that runs this node.
-    fn check(&self, caller: PublicKey) -> Result<(), Unavailable> {
+    fn authorise(&self, caller: PublicKey) -> Result<(), Unavailable> {
         let node = self.status.get();
-        let operator = operator(&self.store, node.slot).map_err(|error| Unavailable::Store(error.to_string()))?;
+        let operator =
+            operating_organisation(&self.store, node.slot).map_err(|error| Unavailable::Store(error.to_string()))?;
         match operator {
             Some(operator) if operator.key == caller => Ok(()),
             operator => Err(Unavailable::NotAdministrator {
@@ -159,7 +160,7 @@ impl Inner {
 }
 
 /// The organisation that runs the node in `slot`, according to the membership at the last executed block.
-fn operator(store: &Store, slot: Slot) -> Result<Option<Organisation>, StoreError> {
+fn operating_organisation(store: &Store, slot: Slot) -> Result<Option<Organisation>, StoreError> {
     let executed = store.header(store.view()?.height())?;
     let in_force = executed.map_or(Height::ZERO, |header| header.membership);
     let Some(block) = store.block(in_force)? else {

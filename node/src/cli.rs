@@ -25,7 +25,7 @@ use self::docs::{Completions, Man};
 use self::recover::Recover;
 
 /// The limit on open files that the node requests, for RocksDB table files and connections.
-const OPEN_FILES: u64 = 65_536;
+const OPEN_FILE_LIMIT: u64 = 65_536;
 
 /// Set up and run a node of a Quipu network.
 #[derive(Debug, Parser)]
@@ -165,9 +165,9 @@ impl Cli {
                 address,
                 passphrase,
             } => {
-                let public = node_dir::next_key(&dir, address, passphrase.as_deref())?;
+                let public = node_dir::generate_next_key(&dir, address, passphrase.as_deref())?;
                 let file = dir.join(NEXT_PUBLIC_FILE);
-                say(&format!(
+                print_stdout(&format!(
                     "next key     {}\npublic file  {}\n\
                      Next, run `quipu node rotate {} {}`; the node then switches to the new key automatically.",
                     public.key,
@@ -188,7 +188,7 @@ impl Cli {
                     || "a node that was added after the genesis".to_owned(),
                     |node| format!("node '{}' (slot {})", node.name, node.slot),
                 );
-                say(&format!(
+                print_stdout(&format!(
                     "ok: {node} of network '{}' {}, listens on {}",
                     prepared.genesis.name(),
                     prepared.genesis.network_id(),
@@ -210,9 +210,9 @@ impl Init {
             passphrase,
         } = self;
         let listen = listen
-            .or_else(|| node_dir::listen_on(&address))
+            .or_else(|| node_dir::default_listen_address(&address))
             .with_context(|| format!("--address {address}: expected host:port, for example node1.example.org:7400"))?;
-        let mut config = node_dir::usual(listen);
+        let mut config = node_dir::default_config(listen);
         config.operations.listen = operations.or(config.operations.listen);
         let wish = node_dir::Wish {
             dir,
@@ -222,7 +222,7 @@ impl Init {
             passphrase,
         };
         let public = node_dir::init_with(&wish, &config)?;
-        say(&format!(
+        print_stdout(&format!(
             "node '{}' created in {}\nkey          {}\nincarnation  {}\npublic file  {}\n\
              Send the public file to the person who assembles the genesis, then copy genesis.toml into the directory.",
             public.name,
@@ -238,17 +238,17 @@ fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> an
     signals::ignore_harmless();
     let runtime = quipu_client::transport::runtime().context("cannot start the async runtime")?;
     // Before the configuration is read, so that no later change to it is missed.
-    let hangups = runtime.block_on(async { signals::hangups() })?;
+    let hangups = runtime.block_on(async { signals::listen_for_sighup() })?;
     let mut prepared = start::prepare(dir, passphrase)?;
     let logs = LogFilter::begin_queued(&prepared.config, log)?;
     print_warnings(&prepared.config);
     let reloader = Reloader::attach(&mut prepared, logs.clone(), log)?;
     runtime.spawn(signals::reload_on(hangups, reloader));
-    if let Err(error) = rlimit::increase_nofile_limit(OPEN_FILES) {
+    if let Err(error) = rlimit::increase_nofile_limit(OPEN_FILE_LIMIT) {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
     let ended = runtime.block_on(async {
-        let stop = signals::stop()?;
+        let stop = signals::shutdown_signal()?;
         start::run(prepared, logs, stop).await.map_err(anyhow::Error::from)
     });
     runtime.shutdown_timeout(std::time::Duration::from_secs(2));
@@ -257,13 +257,13 @@ fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> an
             tracing::info!("node stopped");
             Ok(())
         }
-        Ended::BeginsAgain => Err(begin_again()),
+        Ended::BeginsAgain => Err(restart_process()),
     }
 }
 
 /// Re-executes the program with the same arguments, which discards all state but keeps the process id. Returns only if
 /// `exec` fails.
-fn begin_again() -> anyhow::Error {
+fn restart_process() -> anyhow::Error {
     use std::os::unix::process::CommandExt as _;
     logging::flush();
     signals::ignore_harmless();
@@ -280,19 +280,19 @@ fn print_warnings(config: &ConfigFile) {
     }
 }
 
-fn say(text: &str) -> anyhow::Result<()> {
+fn print_stdout(text: &str) -> anyhow::Result<()> {
     writeln!(io::stdout().lock(), "{text}").context("cannot write to stdout")
 }
 
 /// Prints the error to stderr, and returns the exit code for failure.
 #[must_use]
-pub(crate) fn report(error: &anyhow::Error) -> ExitCode {
-    logging::print_line(&format!("quipu-node: {}", told(error)));
+pub(crate) fn report_error(error: &anyhow::Error) -> ExitCode {
+    logging::print_line(&format!("quipu-node: {}", format_error_chain(error)));
     ExitCode::FAILURE
 }
 
 /// Formats an error with its causes, omitting those that its message already includes.
-fn told(error: &anyhow::Error) -> String {
+fn format_error_chain(error: &anyhow::Error) -> String {
     let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
         if !text.contains(&cause) {
@@ -310,8 +310,8 @@ mod tests {
     fn a_cause_that_an_error_tells_itself_is_not_told_again() {
         let cause = || io::Error::from(io::ErrorKind::PermissionDenied);
         let whole = anyhow::Error::from(cause()).context(format!("k: cannot read it: {}", cause()));
-        assert_eq!(told(&whole), format!("k: cannot read it: {}", cause()));
+        assert_eq!(format_error_chain(&whole), format!("k: cannot read it: {}", cause()));
         let part = anyhow::Error::from(cause()).context("k");
-        assert_eq!(told(&part), format!("k: {}", cause()));
+        assert_eq!(format_error_chain(&part), format!("k: {}", cause()));
     }
 }

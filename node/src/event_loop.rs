@@ -84,14 +84,14 @@ struct Leaving {
 /// The event loop, which drives the replica on its own thread.
 pub struct Runner {
     replica: Replica,
-    hands: Hands,
+    handles: Hands,
     ticks: Ticks,
-    gate: Gate<Leaving>,
-    passage: Passage,
+    barrier: Gate<Leaving>,
+    timestamps: Passage,
     /// When the current iteration began.
-    turn: Instant,
+    iteration_start: Instant,
     /// When a batch of transactions was last accepted.
-    took: Instant,
+    last_batch_at: Instant,
     /// When the links were last checked for a backlog.
     sampled: Instant,
     next_ticket: u64,
@@ -100,9 +100,9 @@ pub struct Runner {
     readers: HashMap<Ticket, oneshot::Sender<bool>>,
     stop: Option<Stopping>,
     /// Whether the node must restart to use another key.
-    begins_again: bool,
+    must_restart: bool,
     /// The role, term and leader that were last logged.
-    told: Option<(Role, Term, Option<Slot>)>,
+    logged_role: Option<(Role, Term, Option<Slot>)>,
     /// Whether the clock was wrong when it was last logged.
     clock_wrong: bool,
 }
@@ -114,7 +114,7 @@ struct Stopping {
 }
 
 /// How long a stopping leader waits for the leadership transfer, in milliseconds.
-const HANDOVER_MS: u64 = 1_500;
+const LEADERSHIP_TRANSFER_TIMEOUT_MS: u64 = 1_500;
 
 impl Runner {
     /// Creates an event loop for `replica`.
@@ -123,18 +123,18 @@ impl Runner {
         Self {
             replica,
             ticks,
-            gate: Gate::default(),
-            passage: Passage::new(Arc::clone(&hands.stages)),
-            turn: Instant::now(),
-            took: Instant::now(),
+            barrier: Gate::default(),
+            timestamps: Passage::new(Arc::clone(&hands.stages)),
+            iteration_start: Instant::now(),
+            last_batch_at: Instant::now(),
             sampled: Instant::now(),
-            hands,
+            handles: hands,
             next_ticket: 0,
             submitters: BTreeMap::new(),
             readers: HashMap::new(),
             stop: None,
-            begins_again: false,
-            told: None,
+            must_restart: false,
+            logged_role: None,
             clock_wrong: false,
         }
     }
@@ -146,27 +146,27 @@ impl Runner {
     pub fn run(mut self, inbox: &Inbox) -> Result<Ended, String> {
         let mut ticked = self.ticks.now();
         loop {
-            let mail = inbox.wait(self.ticks.until(ticked, TICK_MS), self.takes_transactions());
+            let mail = inbox.wait(self.ticks.until(ticked, TICK_MS), self.can_accept_transactions());
             let Mail { events, admitted } = mail.ok_or("all threads that send events to the event loop have exited")?;
-            self.turn = Instant::now();
+            self.iteration_start = Instant::now();
             let mut actions = Vec::new();
             let mut taken = u64::try_from(events.len()).unwrap_or(u64::MAX);
-            events.into_iter().for_each(|event| self.take(event, &mut actions));
+            events.into_iter().for_each(|event| self.on_event(event, &mut actions));
             if let Some(admitted) = admitted {
-                self.took = self.turn;
+                self.last_batch_at = self.iteration_start;
                 taken = taken.saturating_add(self.submit(admitted, &mut actions));
             }
             let now = self.ticks.now();
             if now.0.saturating_sub(ticked.0) >= TICK_MS {
                 ticked = now;
                 self.sample_links();
-                self.tell(Event::Tick, &mut actions);
-                self.hands.roll.tick();
-                if std::mem::take(&mut self.begins_again) {
-                    self.leave(Ended::BeginsAgain, &mut actions);
+                self.step_replica(Event::Tick, &mut actions);
+                self.handles.roll.tick();
+                if std::mem::take(&mut self.must_restart) {
+                    self.begin_shutdown(Ended::BeginsAgain, &mut actions);
                 }
-                self.answer_patience();
-                self.show();
+                self.time_out_submissions();
+                self.publish_status();
             }
             let mut entropy = SystemEntropy;
             let mut moment = Moment {
@@ -174,12 +174,12 @@ impl Runner {
                 wall: clock::wall(),
                 entropy: &mut entropy,
             };
-            self.replica.flow(&mut moment, &mut actions);
+            self.replica.advance(&mut moment, &mut actions);
             actions.drain(..).for_each(|action| self.perform(action));
             self.replica.sign(&mut actions);
             actions.into_iter().for_each(|action| self.perform(action));
-            self.hands.stages.replica.served(self.turn, taken);
-            if let Some(reason) = self.ended(now.0) {
+            self.handles.stages.replica.record_batch(self.iteration_start, taken);
+            if let Some(reason) = self.poll_exit(now.0) {
                 return reason;
             }
         }
@@ -187,9 +187,9 @@ impl Runner {
 
     /// Tells the replica which peers have not answered only because their link is slow.
     fn sample_links(&mut self) {
-        if self.turn.saturating_duration_since(self.sampled) >= SAMPLE_INTERVAL {
-            self.sampled = self.turn;
-            for peer in self.hands.peers.busy(self.turn) {
+        if self.iteration_start.saturating_duration_since(self.sampled) >= SAMPLE_INTERVAL {
+            self.sampled = self.iteration_start;
+            for peer in self.handles.peers.busy(self.iteration_start) {
                 self.replica.link_is_busy(self.ticks.now(), peer);
             }
         }
@@ -197,11 +197,11 @@ impl Runner {
 
     /// Returns `true` while the replica is below its limit of pending transactions. At the limit, one batch is still
     /// taken every `ADMIT_AGAIN_MS`, so that queued clients get a response.
-    fn takes_transactions(&self) -> bool {
-        self.replica.has_room() || self.took.elapsed() >= Duration::from_millis(ADMIT_AGAIN_MS)
+    fn can_accept_transactions(&self) -> bool {
+        self.replica.has_room() || self.last_batch_at.elapsed() >= Duration::from_millis(ADMIT_AGAIN_MS)
     }
 
-    fn tell(&mut self, event: Event, actions: &mut Vec<Action>) {
+    fn step_replica(&mut self, event: Event, actions: &mut Vec<Action>) {
         let mut entropy = SystemEntropy;
         let mut moment = Moment {
             now: self.ticks.now(),
@@ -211,78 +211,78 @@ impl Runner {
         self.replica.handle(&mut moment, event, actions);
     }
 
-    fn take(&mut self, event: RunEvent, actions: &mut Vec<Action>) {
+    fn on_event(&mut self, event: RunEvent, actions: &mut Vec<Action>) {
         match event {
             RunEvent::Replica(event) => {
                 if let Event::Engine { message, .. } = &event {
-                    self.passage.heard(message, self.turn);
+                    self.timestamps.heard(message, self.iteration_start);
                 }
                 if let Event::Persisted { seq } = &event {
-                    self.passage.persisted(*seq, self.turn);
-                    self.gate
-                        .open(*seq)
-                        .for_each(|leaving| send(&self.hands.peers, leaving));
+                    self.timestamps.persisted(*seq, self.iteration_start);
+                    self.barrier
+                        .release(*seq)
+                        .for_each(|leaving| send(&self.handles.peers, leaving));
                 }
-                self.tell(event, actions);
+                self.step_replica(event, actions);
             }
             RunEvent::Executed { block, since } => {
                 let count = u64::try_from(block.results.len()).unwrap_or(u64::MAX);
-                self.hands.stages.answer.queue.record(self.waited(since), count);
-                self.tell(Event::Executed(block), actions);
+                self.handles.stages.answer.queue.record(self.time_queued(since), count);
+                self.step_replica(Event::Executed(block), actions);
             }
             RunEvent::Read(answer) => {
-                let ticket = self.ticket();
+                let ticket = self.issue_ticket();
                 self.readers.insert(ticket, answer);
-                self.tell(Event::Read { ticket }, actions);
+                self.step_replica(Event::Read { ticket }, actions);
             }
             RunEvent::Change { request, reply } => {
-                let ticket = self.ticket();
+                let ticket = self.issue_ticket();
                 self.submitters.insert(ticket, reply);
-                self.tell(Event::Change { ticket, request }, actions);
+                self.step_replica(Event::Change { ticket, request }, actions);
             }
-            RunEvent::Suspicion(suspicion) => self.suspect(suspicion),
+            RunEvent::Suspicion(suspicion) => self.send_evidence_candidate(suspicion),
             // Queue the halt after the pending actions, so that the first failure is the one reported.
             RunEvent::Broken(reason) => actions.push(Action::Halt(reason)),
-            RunEvent::Stop(end) => self.leave(end, actions),
+            RunEvent::Stop(end) => self.begin_shutdown(end, actions),
         }
     }
 
     /// Starts a graceful shutdown. A leader transfers leadership first.
-    fn leave(&mut self, end: Ended, actions: &mut Vec<Action>) {
-        let until = self.ticks.now().0.saturating_add(HANDOVER_MS);
+    fn begin_shutdown(&mut self, end: Ended, actions: &mut Vec<Action>) {
+        let until = self.ticks.now().0.saturating_add(LEADERSHIP_TRANSFER_TIMEOUT_MS);
         let reason = Ok(end);
         self.stop.get_or_insert(Stopping { until, reason });
-        self.tell(Event::Stop, actions);
+        self.step_replica(Event::Stop, actions);
     }
 
     /// Submits a batch of admitted transactions to the replica, and returns their number.
     fn submit(&mut self, admitted: Admitted, actions: &mut Vec<Action>) -> u64 {
         let Admitted { transactions, since } = admitted;
         let count = u64::try_from(transactions.len()).unwrap_or(u64::MAX);
-        self.hands.stages.replica.queue.record(self.waited(since), count);
+        self.handles.stages.replica.queue.record(self.time_queued(since), count);
         let leads = self.replica.leads();
         for (transaction, bringer) in transactions {
             if leads {
-                self.passage.submitted(transaction.id(), self.turn);
+                self.timestamps.submitted(transaction.id(), self.iteration_start);
             }
             let origin = match bringer {
                 Bringer::Client { key, reply } => {
-                    let ticket = self.ticket();
+                    let ticket = self.issue_ticket();
                     self.submitters.insert(ticket, reply);
                     Origin::Client { key, ticket }
                 }
                 Bringer::Peer { slot, session } => Origin::Peer { slot, session },
             };
-            self.tell(Event::Submit { origin, transaction }, actions);
+            self.step_replica(Event::Submit { origin, transaction }, actions);
         }
         count
     }
 
-    fn waited(&self, since: Instant) -> Duration {
-        self.turn.saturating_duration_since(since)
+    fn time_queued(&self, since: Instant) -> Duration {
+        self.iteration_start.saturating_duration_since(since)
     }
 
-    fn ticket(&mut self) -> Ticket {
+    fn issue_ticket(&mut self) -> Ticket {
         self.next_ticket = self.next_ticket.wrapping_add(1);
         Ticket(self.next_ticket)
     }
@@ -303,15 +303,15 @@ impl Runner {
                     class,
                     frame,
                 };
-                if let Some(leaving) = self.gate.pass(after, leaving) {
-                    send(&self.hands.peers, leaving);
+                if let Some(leaving) = self.barrier.pass_or_hold(after, leaving) {
+                    send(&self.handles.peers, leaving);
                 }
             }
-            Action::Recall(end) => self.hands.inspector.push(ChainNews::Meets(end)),
+            Action::Recall(end) => self.handles.inspector.push(ChainNews::Meets(end)),
             Action::Execute { height, block } => {
                 let since = Instant::now();
-                self.passage.committed(height, since);
-                self.hand(|hands| hands.executor.send(Execution { height, block, since }).is_ok());
+                self.timestamps.committed(height, since);
+                self.send_or_halt(|hands| hands.executor.send(Execution { height, block, since }).is_ok());
             }
             Action::Fetch {
                 fetch,
@@ -325,40 +325,40 @@ impl Runner {
                     last,
                     max_bytes,
                 };
-                self.hand(|hands| hands.fetcher.send(wanted).is_ok());
+                self.send_or_halt(|hands| hands.fetcher.send(wanted).is_ok());
             }
-            Action::Answer { ticket, receipt } => self.answer(ticket, Answer::Executed(receipt)),
-            Action::AnswerFromIndex { ticket, id } => self.answer(ticket, self.find(id)),
+            Action::Answer { ticket, receipt } => self.respond(ticket, Answer::Executed(receipt)),
+            Action::AnswerFromIndex { ticket, id } => self.respond(ticket, self.response_from_index(id)),
             Action::Reject { ticket, rejection } => self.reject(ticket, rejection),
             Action::Changed { ticket, outcome } => {
                 let answer = outcome.map_or_else(Answer::Refused, |begun| Answer::Changing { begun });
-                self.answer(ticket, answer);
+                self.respond(ticket, answer);
             }
-            Action::Members { committed, next } => self.members_changed(committed, next),
+            Action::Members { committed, next } => self.on_membership_change(committed, next),
             Action::ReadNow { ticket, confirmed } => {
                 if let Some(reader) = self.readers.remove(&ticket) {
                     let _gone = reader.send(confirmed);
                 }
             }
             Action::Certify(certificate) => {
-                self.hands.status.set_certified(certificate.height);
-                self.hand(|hands| hands.log.send(Task::Certify(certificate)).is_ok());
+                self.handles.status.set_certified(certificate.height);
+                self.send_or_halt(|hands| hands.log.send(Task::Certify(certificate)).is_ok());
             }
-            Action::Evidence(evidence) => Self::told_of_two_blocks(&evidence),
-            Action::Distrusted { leader, said } => self.distrusted(leader, said),
-            Action::Contradicted(found) => self.halt(found.keep(&self.hands.store)),
-            Action::Diverged(found) => self.halt(found.keep(&self.hands.store)),
+            Action::Evidence(evidence) => Self::log_conflicting_blocks(&evidence),
+            Action::Distrusted { leader, said } => self.report_wrong_result(leader, said),
+            Action::Contradicted(found) => self.halt(found.save_evidence(&self.handles.store)),
+            Action::Diverged(found) => self.halt(found.save_evidence(&self.handles.store)),
             Action::Halt(reason) => self.halt(reason),
         }
     }
 
-    fn members_changed(&mut self, committed: Standing, next: Option<Arc<Membership>>) {
+    fn on_membership_change(&mut self, committed: Standing, next: Option<Arc<Membership>>) {
         tracing::info!(height = %committed.height, pending = next.is_some(), "membership updated");
-        match self.hands.roll.change(committed, next) {
+        match self.handles.roll.change(committed, next) {
             Place::Kept => {}
             Place::OtherKey => {
                 tracing::info!("the membership lists this node's next key; restarting to use it");
-                self.begins_again = true;
+                self.must_restart = true;
             }
             Place::Gone => tracing::warn!("this node was removed from the membership and can be shut down permanently"),
         }
@@ -368,54 +368,54 @@ impl Runner {
         for operation in &operations {
             if let LogOperation::Append(blocks) = operation {
                 let known = blocks.iter().filter_map(Known::of);
-                known.for_each(|known| self.hands.inspector.push(ChainNews::Ends(known)));
+                known.for_each(|known| self.handles.inspector.push(ChainNews::Ends(known)));
             }
         }
         let write = Write {
             seq,
-            transactions: self.passage.appended(seq, &operations, self.replica.leads()),
+            transactions: self.timestamps.appended(seq, &operations, self.replica.leads()),
             operations,
             sync,
             since: Instant::now(),
         };
-        self.hand(|hands| hands.log.send(Task::Write(write)).is_ok());
+        self.send_or_halt(|hands| hands.log.send(Task::Write(write)).is_ok());
     }
 
     /// Builds the response for a transaction from the transaction index.
-    fn find(&self, id: TransactionId) -> Answer {
-        match admission::find(&self.hands.store, id) {
+    fn response_from_index(&self, id: TransactionId) -> Answer {
+        match admission::find_transaction_status(&self.handles.store, id) {
             Ok(Some(receipt)) => Answer::Executed(receipt),
             Ok(None) => Answer::Pending,
             Err(error) => Answer::Unavailable(Unavailable::Store(error.to_string())),
         }
     }
 
-    fn answer(&mut self, ticket: Ticket, answer: Answer) {
+    fn respond(&mut self, ticket: Ticket, answer: Answer) {
         if let Some(reply) = self.submitters.remove(&ticket) {
             if matches!(answer, Answer::Executed(_)) {
-                self.hands.stages.node.service.record(reply.age(), 1);
+                self.handles.stages.node.service.record(reply.age(), 1);
             }
-            reply.give(answer);
+            reply.respond(answer);
         }
     }
 
     /// Responds with *pending* to the submissions that have waited for `SUBMIT_WAIT`. Tickets increase over time, so
     /// the oldest come first.
-    fn answer_patience(&mut self) {
+    fn time_out_submissions(&mut self) {
         while let Some(oldest) = self.submitters.first_entry()
             && oldest.get().age() >= SUBMIT_WAIT
         {
-            oldest.remove().give(Answer::Pending);
+            oldest.remove().respond(Answer::Pending);
         }
     }
 
     fn reject(&mut self, ticket: Ticket, rejection: Rejection) {
-        self.answer(ticket, Answer::Rejected(rejection));
+        self.respond(ticket, Answer::Rejected(rejection));
     }
 
     /// Sends work to another thread, and halts the node if that thread has exited. The thread reports the cause itself.
-    fn hand(&mut self, give: impl FnOnce(&Hands) -> bool) {
-        if !give(&self.hands) {
+    fn send_or_halt(&mut self, give: impl FnOnce(&Hands) -> bool) {
+        if !give(&self.handles) {
             self.halt("a worker thread exited unexpectedly; see the log".to_owned());
         }
     }
@@ -435,8 +435,8 @@ impl Runner {
 
     /// Returns the exit result if the loop should exit now. A failure exits at once. A graceful shutdown waits until
     /// leadership is transferred or the transfer times out.
-    fn ended(&mut self, now: u64) -> Option<Result<Ended, String>> {
-        let leads = self.replica.hands_over();
+    fn poll_exit(&mut self, now: u64) -> Option<Result<Ended, String>> {
+        let leads = self.replica.can_transfer_leadership();
         let due = self
             .stop
             .as_ref()

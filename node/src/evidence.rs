@@ -33,11 +33,11 @@ use crate::evidence::equivocation::Suspicion;
 use crate::telemetry::status::SharedStatus;
 
 /// How often to check whether a quorum has certified a result that contradicts a pending header.
-const LOOK: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for such a certificate. If a new leader is elected, it soon commits to execution results.
-const PATIENCE: Duration = Duration::from_secs(600);
+const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The maximum number of headers that wait for a certificate.
-const MOST_WAITING: usize = 16;
+const MAX_PENDING_HEADERS: usize = 16;
 /// The prefix of evidence file names.
 const PREFIX: &str = "evidence-";
 /// The suffix of a file that holds the signed manifest of an invalid snapshot.
@@ -48,39 +48,39 @@ pub struct Files {
     store: Store,
     dir: PathBuf,
     /// Proven misbehaviour, by offender and kind.
-    known: BTreeMap<(Slot, &'static str), Accused>,
+    proven: BTreeMap<(Slot, &'static str), Accused>,
     /// Headers with a wrong execution result that no certificate contradicts yet.
-    waiting: VecDeque<(SignedHeader, Instant)>,
+    pending: VecDeque<(SignedHeader, Instant)>,
 }
 
 impl Files {
     /// Loads the evidence files from the node directory, which is the parent of the store's directory.
     #[must_use]
     pub fn open(store: Store) -> Self {
-        let dir = dir(&store);
+        let dir = evidence_dir(&store);
         let mut files = Self {
             store,
             dir,
-            known: BTreeMap::new(),
-            waiting: VecDeque::new(),
+            proven: BTreeMap::new(),
+            pending: VecDeque::new(),
         };
         if let Ok(Some(genesis)) = files.store.block(Height::ZERO) {
-            files.read(&genesis);
+            files.load_files(&genesis);
         }
         files
     }
 
     /// Reads and verifies the files written by earlier runs.
-    fn read(&mut self, genesis: &Block) {
+    fn load_files(&mut self, genesis: &Block) {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         for path in entries.map(|entry| entry.path()).filter(|path| is_evidence(path)) {
             let guilty = fs::read(&path).ok().and_then(|bytes| {
                 let evidence = Evidence::decode(&bytes).ok();
                 let proven = evidence.and_then(|evidence| evidence.verify(genesis).ok());
-                proven.or_else(|| self.signer_of_image(&bytes))
+                proven.or_else(|| self.snapshot_signer(&bytes))
             });
             match guilty {
-                Some(guilty) => self.note(&guilty, &path),
+                Some(guilty) => self.record_offender(&guilty, &path),
                 None => {
                     tracing::warn!(path = %path.display(),
                         "ignoring a file that is named like evidence but is not valid evidence");
@@ -90,45 +90,45 @@ impl Files {
     }
 
     /// Returns the signer of a snapshot manifest that this node found to be invalid during state sync.
-    fn signer_of_image(&self, bytes: &[u8]) -> Option<Guilty> {
+    fn snapshot_signer(&self, bytes: &[u8]) -> Option<Guilty> {
         let signed = SignedManifest::decode(bytes).ok()?;
         let last = self.store.header(self.store.tip().height).ok()??;
         let membership = Ancestors::membership(&self.store, last.membership)?;
         signed.accuse(&membership)
     }
 
-    fn note(&mut self, guilty: &Guilty, path: &Path) {
+    fn record_offender(&mut self, guilty: &Guilty, path: &Path) {
         let accused = Accused {
             slot: guilty.slot,
             lie: guilty.to_string(),
             file: path.display().to_string(),
         };
-        self.known.insert((guilty.slot, guilty.said.code()), accused);
+        self.proven.insert((guilty.slot, guilty.said.code()), accused);
     }
 
     /// Returns the nodes whose misbehaviour this node can prove.
     #[must_use]
     pub fn accused(&self) -> Vec<Accused> {
-        self.known.values().cloned().collect()
+        self.proven.values().cloned().collect()
     }
 
     /// Examines a candidate and saves it if it is proof. Returns the verified evidence if it is new.
     ///
     /// # Errors
     /// Fails if the store cannot be read or the file cannot be written.
-    pub fn take(&mut self, suspicion: Suspicion) -> Result<Option<Guilty>, FilesError> {
+    pub fn examine(&mut self, suspicion: Suspicion) -> Result<Option<Guilty>, FilesError> {
         match suspicion {
-            Suspicion::Lie(lie) => self.keep(*lie),
+            Suspicion::Lie(lie) => self.save_if_new(*lie),
             Suspicion::Block(shown) => {
                 let held = self.store.block(shown.header.height)?;
                 let held = held.as_ref().and_then(SignedHeader::of);
                 held.and_then(|held| Lie::in_headers(held, *shown))
-                    .map_or(Ok(None), |lie| self.keep(lie))
+                    .map_or(Ok(None), |lie| self.save_if_new(lie))
             }
             Suspicion::Result(said) => {
-                self.waiting.push_back((*said, Instant::now()));
-                if self.waiting.len() > MOST_WAITING {
-                    self.waiting.pop_front();
+                self.pending.push_back((*said, Instant::now()));
+                if self.pending.len() > MAX_PENDING_HEADERS {
+                    self.pending.pop_front();
                 }
                 Ok(None)
             }
@@ -139,38 +139,38 @@ impl Files {
     ///
     /// # Errors
     /// Fails if the store cannot be read or a file cannot be written.
-    pub fn look_again(&mut self) -> Result<Vec<Guilty>, FilesError> {
+    pub fn recheck_pending(&mut self) -> Result<Vec<Guilty>, FilesError> {
         let mut found = Vec::new();
-        for (said, since) in std::mem::take(&mut self.waiting) {
+        for (said, since) in std::mem::take(&mut self.pending) {
             match self.store.false_result(said.clone())? {
-                Some(lie) => found.extend(self.keep(lie)?),
-                None if since.elapsed() < PATIENCE => self.waiting.push_back((said, since)),
+                Some(lie) => found.extend(self.save_if_new(lie)?),
+                None if since.elapsed() < CERTIFICATE_TIMEOUT => self.pending.push_back((said, since)),
                 None => {}
             }
         }
         Ok(found)
     }
 
-    fn keep(&mut self, lie: Lie) -> Result<Option<Guilty>, FilesError> {
+    fn save_if_new(&mut self, lie: Lie) -> Result<Option<Guilty>, FilesError> {
         let Some(genesis) = self.store.header(Height::ZERO)? else {
             return Ok(None);
         };
         // Skip known misbehaviour early, so that repeating it causes little work.
-        let is_known = |said: Said| self.known.contains_key(&(lie.by, said.code()));
-        if lie.judge(genesis.network).map_or(true, is_known) {
+        let is_known = |said: Said| self.proven.contains_key(&(lie.by, said.code()));
+        if lie.check_conflict(genesis.network).map_or(true, is_known) {
             return Ok(None);
         }
         let Some((evidence, guilty)) = self.store.evidence(lie)? else {
             return Ok(None);
         };
         let path = self.dir.join(format!("{PREFIX}{}-{}", guilty.slot, guilty.said.code()));
-        write(&path, &evidence.encode()).map_err(|source| FilesError::File {
+        write_atomically(&path, &evidence.encode()).map_err(|source| FilesError::File {
             path: path.clone(),
             source,
         })?;
         tracing::error!(slot = %guilty.slot, file = %path.display(),
             "{guilty}. No honest node does this; anyone with the genesis file can verify the evidence file");
-        self.note(&guilty, &path);
+        self.record_offender(&guilty, &path);
         Ok(Some(guilty))
     }
 
@@ -178,9 +178,9 @@ impl Files {
     pub fn run(mut self, suspicions: &Receiver<Suspicion>, status: &Arc<SharedStatus>) {
         loop {
             status.set(|node| node.accused = self.accused());
-            let looked = match suspicions.recv_timeout(LOOK) {
-                Ok(suspicion) => self.take(suspicion).map(|_| ()),
-                Err(RecvTimeoutError::Timeout) => self.look_again().map(|_| ()),
+            let looked = match suspicions.recv_timeout(RECHECK_INTERVAL) {
+                Ok(suspicion) => self.examine(suspicion).map(|_| ()),
+                Err(RecvTimeoutError::Timeout) => self.recheck_pending().map(|_| ()),
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             if let Err(error) = looked {
@@ -207,7 +207,7 @@ pub enum FilesError {
 }
 
 /// Returns the node directory. Evidence is kept outside the store's directory, which may be copied or replaced.
-pub(crate) fn dir(store: &Store) -> PathBuf {
+pub(crate) fn evidence_dir(store: &Store) -> PathBuf {
     store.dir().parent().unwrap_or_else(|| store.dir()).to_owned()
 }
 
@@ -217,9 +217,9 @@ fn is_evidence(path: &Path) -> bool {
 }
 
 /// Saves the manifest of an invalid snapshot, signed by the node in slot `by`.
-pub(crate) fn keep_image(dir: &Path, by: Slot, signed: &SignedManifest) -> Result<(), FilesError> {
+pub(crate) fn save_invalid_snapshot(dir: &Path, by: Slot, signed: &SignedManifest) -> Result<(), FilesError> {
     let path = dir.join(format!("{PREFIX}{by}-{IMAGE}"));
-    write(&path, &signed.encode()).map_err(|source| FilesError::File {
+    write_atomically(&path, &signed.encode()).map_err(|source| FilesError::File {
         path: path.clone(),
         source,
     })?;
@@ -230,13 +230,13 @@ pub(crate) fn keep_image(dir: &Path, by: Slot, signed: &SignedManifest) -> Resul
 
 /// Saves a proof of why this node halts, and returns a sentence that says where it is. If the node lacks the data for a
 /// proof, it saves the `Debug` output of `stop` instead, for a person to read.
-pub(crate) fn keep_overruled(
+pub(crate) fn save_halt_proof(
     store: &Store,
     name: &str,
     found: Result<Option<Overruled>, StoreError>,
     stop: &dyn fmt::Debug,
 ) -> String {
-    let path = dir(store).join(name);
+    let path = evidence_dir(store).join(name);
     let (path, bytes, use_of_it) = match found {
         Ok(Some(overruled)) => (
             path,
@@ -256,14 +256,14 @@ pub(crate) fn keep_overruled(
             )
         }
     };
-    match write(&path, &bytes) {
+    match write_atomically(&path, &bytes) {
         Ok(()) => format!("The file {} {use_of_it}", path.display()),
         Err(error) => format!("The evidence could not be written: {error}. Details: {stop:?}"),
     }
 }
 
 /// Writes a file atomically and durably: after a power cut, it is either complete or absent.
-pub(crate) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let draft = path.with_extension("new");
     let _leftover = fs::remove_file(&draft);
     let mut file = File::create(&draft)?;

@@ -12,7 +12,7 @@ use quipu_ledger::membership::SignedRequest;
 use tokio::sync::oneshot;
 
 use crate::evidence::equivocation::Suspicion;
-use crate::limits::EVENTS_AT_ONCE;
+use crate::limits::MAX_EVENTS_PER_ITERATION;
 use crate::mempool::admission::Admitted;
 use crate::protocol::responder::Reply;
 use crate::replica::{Event, ExecutedBlock};
@@ -79,7 +79,7 @@ impl Inbox {
             Ok(first) => mail.admitted = first.recv(&self.admitted).ok(),
             Err(_time_is_up) => {}
         }
-        let room = EVENTS_AT_ONCE.saturating_sub(mail.events.len());
+        let room = MAX_EVENTS_PER_ITERATION.saturating_sub(mail.events.len());
         mail.events.extend(self.events.try_iter().take(room));
         if with_transactions && mail.admitted.is_none() {
             mail.admitted = self.admitted.try_recv().ok();
@@ -107,7 +107,7 @@ mod tests {
         let inbox = Inbox { events, admitted };
         // `select` picks a ready channel at random, so run enough iterations to cover both.
         let turns = 40;
-        let reasons = || (0..(turns + 1) * EVENTS_AT_ONCE).map(|number| number.to_string());
+        let reasons = || (0..(turns + 1) * MAX_EVENTS_PER_ITERATION).map(|number| number.to_string());
         reasons().for_each(|reason| tell.send(RunEvent::Broken(reason)).unwrap());
         for _ in 0..turns {
             let (transactions, since) = (Vec::new(), Instant::now());
@@ -118,7 +118,7 @@ mod tests {
             let with_transactions = turn > 0;
             let mail = inbox.wait(Duration::ZERO, with_transactions).unwrap();
             assert_eq!(mail.admitted.is_some(), with_transactions, "turn {turn}");
-            assert_eq!(mail.events.len(), EVENTS_AT_ONCE, "turn {turn}");
+            assert_eq!(mail.events.len(), MAX_EVENTS_PER_ITERATION, "turn {turn}");
             for (event, expected) in mail.events.into_iter().zip(&mut expected) {
                 assert!(matches!(event, RunEvent::Broken(reason) if reason == expected));
             }

@@ -22,7 +22,7 @@ pub const WATERMARK_SYNC_MS: u64 = 10_000;
 ///
 /// Further transactions wait in the ingress queue, which rejects excess load before any signature is verified. The
 /// limit is high enough to fill many blocks, and low enough that an admitted transaction gets its response soon.
-pub const ENOUGH_TRANSACTIONS: usize = 4_096;
+pub const MAX_PENDING_TRANSACTIONS: usize = 4_096;
 /// While the replica is at that limit, it still accepts one batch at this interval, in milliseconds.
 pub const ADMIT_AGAIN_MS: u64 = 1_000;
 /// The longest time a submission waits for its result before the node responds with *pending*.
@@ -30,12 +30,12 @@ pub const SUBMIT_WAIT: Duration = Duration::from_secs(30);
 /// The capacity of the channel from admission to the event loop, in batches.
 pub const ADMITTED_QUEUE: usize = 2;
 /// The capacity of the leader's mempool. As with the other capacities, a single sender can use at most half.
-pub const POOL_ROOM: Room = Room {
+pub const MEMPOOL_CAPACITY: Room = Room {
     items: 20_480,
     bytes: 64 * 1024 * 1024,
 };
 /// The capacity for submissions from this node's clients that await their result.
-pub const WAITING_ROOM: Room = Room {
+pub const PENDING_CAPACITY: Room = Room {
     items: 20_480,
     bytes: 64 * 1024 * 1024,
 };
@@ -45,20 +45,20 @@ pub const FORWARD_AGAIN_MS: u64 = 1_000;
 pub const FORWARD_FRAME_BYTES: usize = 512 * 1024;
 /// The longest retry delay that a busy node suggests, in milliseconds. The delay is capped because the ingress queue
 /// may drain faster than estimated.
-pub const RETRY_AFTER_MOST_MS: u64 = 1_000;
+pub const MAX_RETRY_AFTER_MS: u64 = 1_000;
 
 /// The timeout of a linearizable read, in milliseconds. Twice the election timeout is used instead if that is longer.
 pub const READ_WAIT_MS: u64 = 2_000;
 /// The maximum number of pending linearizable reads.
-pub const WAITING_READS: usize = 65_536;
+pub const MAX_PENDING_READS: usize = 65_536;
 
 /// The maximum number of blocks dispatched to the executor and not yet executed.
 pub const EXECUTION_QUEUE_BLOCKS: u64 = 64;
 /// The maximum size of the appends that a follower defers until its execution catches up, in bytes.
-pub const HELD_BYTES: u64 = 32 * 1024 * 1024;
+pub const MAX_DEFERRED_BYTES: u64 = 32 * 1024 * 1024;
 /// How long an idle leader waits after its last block before it proposes an empty block that commits to the latest
 /// execution results, in milliseconds.
-pub const IDLE_NAMING_MS: u64 = 100;
+pub const IDLE_COMMITMENT_DELAY_MS: u64 = 100;
 /// The minimum interval between a leader's requests for commit signatures, in milliseconds. Each request costs every
 /// node about 0.1 ms of CPU time.
 pub const CERTIFY_INTERVAL_MS: u64 = 20;
@@ -77,7 +77,7 @@ pub const EXECUTION_WAIT_MS: u64 = 50;
 pub const UNCOMMITTED_BLOCKS: u64 = 4;
 
 /// The capacity of the ingress queue.
-pub const ADMISSION_ROOM: Room = Room {
+pub const INGRESS_CAPACITY: Room = Room {
     items: 8_192,
     bytes: 64 * 1024 * 1024,
 };
@@ -97,16 +97,16 @@ pub const ADMISSION_BATCH_BYTES: usize = 1024 * 1024;
 /// streams.
 pub const PEER_QUEUE: usize = 64;
 /// The capacity of the queue of candidates for the evidence thread.
-pub const SUSPICION_QUEUE: usize = 64;
+pub const EVIDENCE_QUEUE: usize = 64;
 /// The capacity of the event loop's event queue.
 pub const EVENT_QUEUE: usize = 4_096;
 /// The maximum number of events that the event loop takes in one iteration, before it advances the replica.
-pub const EVENTS_AT_ONCE: usize = 1_024;
+pub const MAX_EVENTS_PER_ITERATION: usize = 1_024;
 /// The number of valid blocks that the message validator caches.
-pub const REMEMBERED_BLOCKS: usize = 2_048;
+pub const CACHED_BLOCKS: usize = 2_048;
 /// The number of transactions in each of the signature cache's two generations. It also bounds the replica's set of
 /// recently executed ids.
-pub const REMEMBERED_TRANSACTIONS: usize = 65_536;
+pub const CACHED_TRANSACTIONS: usize = 65_536;
 
 /// The timeouts and size limits of the Raft engine.
 pub const ENGINE_SETTINGS: Settings = Settings {
@@ -136,28 +136,32 @@ const _: () = assert!(CERTIFY_AGAIN_MS >= 4 * ENGINE_SETTINGS.election_max_ms);
 
 // Each capacity fits a transaction of the maximum size from many senders at once, although a sender gets only half of
 // what is free.
-const _: () = assert!(is_shared(POOL_ROOM) && is_shared(WAITING_ROOM) && is_shared(ADMISSION_ROOM));
+const _: () = assert!(
+    fits_many_senders(MEMPOOL_CAPACITY) && fits_many_senders(PENDING_CAPACITY) && fits_many_senders(INGRESS_CAPACITY)
+);
 // A single sender's quota exceeds a full block, so a leader can fill a block without other senders.
-const _: () = assert!(POOL_ROOM.bytes / 2 > BLOCK_CUT_BYTES && POOL_ROOM.items / 2 > MAX_BLOCK_TRANSACTIONS);
+const _: () =
+    assert!(MEMPOOL_CAPACITY.bytes / 2 > BLOCK_CUT_BYTES && MEMPOOL_CAPACITY.items / 2 > MAX_BLOCK_TRANSACTIONS);
 // A single sender's quota fills at least one admission batch.
-const _: () = assert!(ADMISSION_ROOM.items / 2 >= ADMISSION_BATCH);
+const _: () = assert!(INGRESS_CAPACITY.items / 2 >= ADMISSION_BATCH);
 // A single sender does not reach its quota before the replica stops accepting transactions.
-const _: () = assert!(POOL_ROOM.items / 2 > ENOUGH_TRANSACTIONS + ADMISSION_BATCH);
-const _: () = assert!(WAITING_ROOM.items / 2 > ENOUGH_TRANSACTIONS + ADMISSION_BATCH);
+const _: () = assert!(MEMPOOL_CAPACITY.items / 2 > MAX_PENDING_TRANSACTIONS + ADMISSION_BATCH);
+const _: () = assert!(PENDING_CAPACITY.items / 2 > MAX_PENDING_TRANSACTIONS + ADMISSION_BATCH);
 // The signature cache can hold the whole mempool, so its transactions are not verified again when they arrive in a
 // block.
-const _: () = assert!(REMEMBERED_TRANSACTIONS >= POOL_ROOM.items);
+const _: () = assert!(CACHED_TRANSACTIONS >= MEMPOOL_CAPACITY.items);
 // A client that is told to retry does so before the node would forward the transaction again to an unresponsive leader.
-const _: () = assert!(RETRY_AFTER_MS < RETRY_AFTER_MOST_MS && RETRY_AFTER_MS < FORWARD_AGAIN_MS);
+const _: () = assert!(RETRY_AFTER_MS < MAX_RETRY_AFTER_MS && RETRY_AFTER_MS < FORWARD_AGAIN_MS);
 const _: () = assert!(FORWARD_AGAIN_MS < READ_WAIT_MS);
 // All capacities together, plus the queued peer frames, stay well below the node's memory budget of 600 MiB.
 const _: () = assert!(
-    POOL_ROOM.bytes + WAITING_ROOM.bytes + ADMISSION_ROOM.bytes + PEER_QUEUE * MAX_PEER_FRAME_BYTES < 512 * 1024 * 1024
+    MEMPOOL_CAPACITY.bytes + PENDING_CAPACITY.bytes + INGRESS_CAPACITY.bytes + PEER_QUEUE * MAX_PEER_FRAME_BYTES
+        < 512 * 1024 * 1024
 );
 
-const fn is_shared(room: Room) -> bool {
+const fn fits_many_senders(room: Room) -> bool {
     room.bytes >= 64 * MAX_TRANSACTION_BYTES && room.items >= 1024
 }
 
 /// Maximum duration of a [long poll](RequestBody::waits).
-pub(crate) const AWAIT_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);

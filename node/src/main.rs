@@ -31,6 +31,6 @@ fn main() -> ExitCode {
     let _flush = FlushLogs;
     match command.run() {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => cli::report(&error),
+        Err(error) => cli::report_error(&error),
     }
 }

@@ -23,7 +23,7 @@ use crate::network::{Directory, PeerAddress};
 use crate::telemetry::status;
 
 /// How long the nodes of the previous membership may still connect.
-const FAREWELL: Duration = Duration::from_secs(60);
+const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// A membership, and the height of the block that contains it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ pub struct Roll {
     /// The appended membership that is not committed yet, if any.
     next: Option<Arc<Membership>>,
     /// A membership learned from peers, which the local chain has not reached yet.
-    told: Option<Standing>,
+    from_peers: Option<Standing>,
     /// The previous committed membership, and the end of its grace period.
     former: Option<(Arc<Membership>, Instant)>,
 }
@@ -116,17 +116,17 @@ impl Roll {
             contacts: Arc::default(),
             committed,
             next: None,
-            told,
+            from_peers: told,
             former: None,
         };
-        roll.tell();
+        roll.publish();
         roll
     }
 
     /// Adds the configured contacts: each is a further address of the node with its key, and is dialled first.
     pub(crate) fn with_contacts(mut self, contacts: &[Contact]) -> Self {
         self.contacts = contacts.into();
-        self.tell();
+        self.publish();
         self
     }
 
@@ -152,25 +152,27 @@ impl Roll {
         if role == Role::Follower && node.is_some_and(|node| node.role == NodeRole::Learner) {
             "learner"
         } else {
-            status::role(role)
+            status::role_name(role)
         }
     }
 
     /// Publishes a new committed membership and the uncommitted one, if any. Returns the effect on this node.
     pub fn change(&mut self, committed: Standing, next: Option<Arc<Membership>>) -> Place {
-        let place = self.place(&committed.membership, next.as_deref());
+        let place = self.effect_on_this_node(&committed.membership, next.as_deref());
         if committed.height != self.committed.height {
-            let until = Instant::now().checked_add(FAREWELL).unwrap_or_else(Instant::now);
+            let until = Instant::now()
+                .checked_add(REMOVAL_GRACE_PERIOD)
+                .unwrap_or_else(Instant::now);
             let former = std::mem::replace(&mut self.committed, committed);
             self.former = Some((former.membership, until));
         }
-        self.told.take_if(|told| told.height <= self.committed.height);
+        self.from_peers.take_if(|told| told.height <= self.committed.height);
         self.next = next;
-        self.tell();
+        self.publish();
         place
     }
 
-    fn place(&self, committed: &Membership, next: Option<&Membership>) -> Place {
+    fn effect_on_this_node(&self, committed: &Membership, next: Option<&Membership>) -> Place {
         let own = &self.own;
         let names = |membership: &Membership| membership.in_slot(own.slot).next().is_some();
         let named = committed.node(own.slot).map(|node| node.key);
@@ -192,28 +194,28 @@ impl Roll {
     /// Ends the previous membership's grace period when it is due. Call it periodically.
     pub fn tick(&mut self) {
         if self.former.take_if(|(_, until)| *until <= Instant::now()).is_some() {
-            self.tell();
+            self.publish();
         }
     }
 
-    fn tell(&self) {
+    fn publish(&self) {
         self.members.send_replace(Arc::clone(&self.committed.membership));
-        let told = self.told.as_ref().map(|told| &told.membership);
+        let told = self.from_peers.as_ref().map(|told| &told.membership);
         let former = self.former.as_ref().map(|(former, _)| former);
         let committed = Some(&self.committed.membership);
         let nodes = [committed, self.next.as_ref(), told, former];
         let nodes: Vec<&Arc<Membership>> = nodes.into_iter().flatten().collect();
         let members = [committed, told].into_iter().flatten();
         let directory = Directory {
-            peers: peers(&nodes, &self.contacts, self.own.slot),
-            members: members.flat_map(|membership| callers(membership)).collect(),
+            peers: peer_addresses(&nodes, &self.contacts, self.own.slot),
+            members: members.flat_map(|membership| client_keys(membership)).collect(),
         };
         self.directory.send_replace(Arc::new(directory));
     }
 }
 
 /// Returns the peers of all `memberships` without duplicates, in the order of the memberships.
-fn peers(memberships: &[&Arc<Membership>], contacts: &[Contact], own: Slot) -> Vec<PeerAddress> {
+fn peer_addresses(memberships: &[&Arc<Membership>], contacts: &[Contact], own: Slot) -> Vec<PeerAddress> {
     let mut peers = Vec::new();
     // A node that is rotating its key still connects with the outgoing one.
     let nodes = memberships
@@ -232,7 +234,7 @@ fn peers(memberships: &[&Arc<Membership>], contacts: &[Contact], own: Slot) -> V
 
 /// Returns the keys that may connect as clients: members, administrators, and nodes (which need to look up their own
 /// slot).
-fn callers(membership: &Membership) -> impl Iterator<Item = PublicKey> {
+fn client_keys(membership: &Membership) -> impl Iterator<Item = PublicKey> {
     let members = membership.members.iter().map(|member| member.key);
     let administrators = membership.organisations.iter().map(|organisation| organisation.key);
     members

@@ -328,7 +328,7 @@ fn listen(settings: &NetworkSettings, key: &SecretKey, identity: &Identity) -> R
     let mut tokens = quinn::ValidationTokenConfig::default();
     tokens.sent(0);
     server
-        .transport_config(Arc::new(quipu_client::transport::quic::accepting(times)))
+        .transport_config(Arc::new(quipu_client::transport::quic::accept_config(times)))
         .validation_token_config(tokens)
         .migration(false)
         .max_incoming(settings.max_handshakes);

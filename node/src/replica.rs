@@ -50,7 +50,7 @@ use self::read_index::Reads;
 use self::result_mismatch::Refused;
 use self::tips::Chain;
 use crate::config::Timing;
-use crate::limits::{ENOUGH_TRANSACTIONS, POOL_ROOM};
+use crate::limits::{MAX_PENDING_TRANSACTIONS, MEMPOOL_CAPACITY};
 use crate::membership::keyring::Keys;
 use crate::mempool::pool::Pool;
 use crate::protocol::block::{ChainBlock, to_wire};
@@ -97,7 +97,7 @@ pub struct Replica {
     keys: Keys,
     engine: BoxedEngine,
     /// Inputs queued for the engine, including those that the replica generates itself. They are processed in order.
-    own_inputs: VecDeque<Input<ChainBlock>>,
+    engine_inputs: VecDeque<Input<ChainBlock>>,
     /// The current session with each connected peer.
     sessions: BTreeMap<Slot, SessionId>,
     role: Role,
@@ -107,10 +107,10 @@ pub struct Replica {
     /// The last committed block. Only the engine advances it.
     committed: BlockId,
     /// The last height dispatched for execution. Invariant: `executed <= dispatched <= min(committed, durable)`.
-    executing: Height,
+    dispatched: Height,
     /// The number of log writes in flight.
     unsynced: usize,
-    agreement: Agreement,
+    execution_quorum: Agreement,
     /// The time of the last executed block. A pending transaction that expires by then will never be executed.
     executed_time: TimeMs,
     clocks: Clocks,
@@ -118,19 +118,19 @@ pub struct Replica {
     /// Whether the engine may campaign, as last reported to it.
     may_campaign: bool,
     clock_sent: Tick,
-    held: Held,
+    deferred: Held,
     /// Recently rejected blocks whose execution commitment differs from the local one, if any.
-    refused: Option<Refused>,
-    pool: Pool,
-    leading: Leading,
-    certifying: Certifying,
+    mismatched: Option<Refused>,
+    mempool: Pool,
+    proposer: Leading,
+    certificates: Certifying,
     /// The heights of the membership blocks in force at the commit point and at the tip, as last published.
-    members_told: Option<(Height, Height)>,
+    published_membership: Option<(Height, Height)>,
     waiting: Waiting,
     /// When the link to the leader was last transmitting a backlog.
     leader_link_busy: Option<Tick>,
     /// Forwarded transactions that were dropped for lack of capacity and must be reported to the peers that sent them.
-    refusals: BTreeMap<(Slot, SessionId), Vec<TransactionId>>,
+    dropped_forwards: BTreeMap<(Slot, SessionId), Vec<TransactionId>>,
     reads: Reads,
     stopping: bool,
 }
@@ -156,7 +156,7 @@ impl Replica {
         let above = iter::successors(Some(chain.tip().id().height.next()), |height| Some(height.next()));
         above
             .map_while(|height| engine.block(height)?.tip())
-            .for_each(|end| chain.appended(Arc::clone(end)));
+            .for_each(|end| chain.push(Arc::clone(end)));
         Self {
             slot,
             network,
@@ -164,27 +164,27 @@ impl Replica {
             role: status.role,
             leader: status.leader,
             committed: status.commit,
-            executing: agreement.executed(),
+            dispatched: agreement.executed_height(),
             engine,
-            own_inputs: VecDeque::new(),
+            engine_inputs: VecDeque::new(),
             sessions: BTreeMap::new(),
             chain,
             unsynced: 0,
-            agreement,
+            execution_quorum: agreement,
             executed_time,
             clocks: Clocks::default(),
             timing: Timing::default(),
             may_campaign: true,
             clock_sent: Tick(0),
-            held: Held::default(),
-            refused: None,
-            pool: Pool::new(POOL_ROOM),
-            leading: Leading::new(last_transactions),
-            certifying: Certifying::new(certificate),
-            members_told: None,
+            deferred: Held::default(),
+            mismatched: None,
+            mempool: Pool::new(MEMPOOL_CAPACITY),
+            proposer: Leading::new(last_transactions),
+            certificates: Certifying::new(certificate),
+            published_membership: None,
             waiting: Waiting::default(),
             leader_link_busy: None,
-            refusals: BTreeMap::new(),
+            dropped_forwards: BTreeMap::new(),
             reads: Reads::default(),
             stopping: false,
         }
@@ -211,27 +211,27 @@ impl Replica {
 
     /// Returns whether this node is the leader and has a connected peer to transfer leadership to.
     #[must_use]
-    pub fn hands_over(&self) -> bool {
+    pub fn can_transfer_leadership(&self) -> bool {
         self.leads() && !self.sessions.is_empty()
     }
 
     /// Returns whether the replica is below its limit of pending transactions.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.waiting() < ENOUGH_TRANSACTIONS
+        self.waiting() < MAX_PENDING_TRANSACTIONS
     }
 
     /// Returns the number of transactions in the mempool or the number awaiting a result, whichever is larger.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.pool.len().max(self.waiting.len())
+        self.mempool.len().max(self.waiting.len())
     }
 
     /// Returns the execution commitment of the last block that this node executed.
     #[must_use]
     pub fn executed(&self) -> Executed {
-        self.agreement
-            .at(self.agreement.executed())
+        self.execution_quorum
+            .commitment_at(self.execution_quorum.executed_height())
             .copied()
             .unwrap_or_default()
     }
@@ -248,52 +248,58 @@ impl Replica {
     pub fn handle(&mut self, moment: &mut Moment<'_>, event: Event, out: &mut Vec<Action>) {
         self.clocks.observe(moment.now, moment.wall, self.executed_time);
         match event {
-            Event::Tick => self.ticked(moment, out),
-            Event::PeerUp { peer, session } => self.peer_up(moment, peer, session, out),
-            Event::PeerDown { peer, session } => self.peer_down(moment, peer, session, out),
-            Event::Engine { from, session, message } => self.message(moment, from, session, message, out),
-            Event::Faulty { from } => self.feed(moment, Input::Distrust { leader: from }, out),
-            Event::Signed(signed) => self.signature_received(moment, signed, out),
-            Event::Certified(certificate) => self.certified_elsewhere(&certificate, out),
-            Event::Contradicted(contradiction) => self.contradicted(contradiction, out),
-            Event::Submit { origin, transaction } => self.submitted(moment.now, origin, transaction, out),
+            Event::Tick => self.on_tick(moment, out),
+            Event::PeerUp { peer, session } => self.on_peer_up(moment, peer, session, out),
+            Event::PeerDown { peer, session } => self.on_peer_down(moment, peer, session, out),
+            Event::Engine { from, session, message } => self.on_message(moment, from, session, message, out),
+            Event::Faulty { from } => self.step_engine(moment, Input::Distrust { leader: from }, out),
+            Event::Signed(signed) => self.on_commit_signature(moment, signed, out),
+            Event::Certified(certificate) => self.on_peer_certificate(&certificate, out),
+            Event::Contradicted(contradiction) => self.on_certified_fork(contradiction, out),
+            Event::Submit { origin, transaction } => self.on_submit(moment.now, origin, transaction, out),
             Event::NoRoom {
                 slot,
                 session,
                 transactions,
-            } => self.refusals.entry((slot, session)).or_default().extend(transactions),
+            } => self
+                .dropped_forwards
+                .entry((slot, session))
+                .or_default()
+                .extend(transactions),
             Event::Busy {
                 from,
                 session,
                 transactions,
                 retry_after_ms,
-            } => self.refused_by(from, session, &transactions, retry_after_ms, out),
+            } => self.on_leader_busy(from, session, &transactions, retry_after_ms, out),
             Event::Change { ticket, request } => {
                 let outcome = self.begin_change(moment, *request, out);
                 out.push(Action::Changed { ticket, outcome });
             }
-            Event::Transfer { to } => self.feed(moment, Input::Transfer { to }, out),
-            Event::Read { ticket } => self.read(moment, ticket, out),
-            Event::ReadIndex { from, session, number } => self.read_for_peer(moment, from, session, number, out),
+            Event::Transfer { to } => self.step_engine(moment, Input::Transfer { to }, out),
+            Event::Read { ticket } => self.on_read(moment, ticket, out),
+            Event::ReadIndex { from, session, number } => {
+                self.on_read_index_request(moment, from, session, number, out)
+            }
             // Ignore these if their session has ended: they may answer a request of an earlier process, or report a
             // stale time.
             Event::ReadHeight { from, session, .. } | Event::Clock { from, session, .. }
                 if self.sessions.get(&from) != Some(&session) => {}
-            Event::ReadHeight { number, height, .. } => self.read_height(moment, number, height, out),
-            Event::Clock { from, time, .. } => self.clock_reported(from, time, moment.now),
-            Event::Expire { time } => self.ask_for_block_at(time, out),
+            Event::ReadHeight { number, height, .. } => self.on_read_index_response(moment, number, height, out),
+            Event::Clock { from, time, .. } => self.on_peer_clock(from, time, moment.now),
+            Event::Expire { time } => self.request_block_at(time, out),
             Event::Persisted { seq } => {
                 self.unsynced = self.unsynced.saturating_sub(1);
-                self.certifying.persisted(seq);
-                self.feed(moment, Input::Persisted { seq }, out);
+                self.certificates.on_persisted(seq);
+                self.step_engine(moment, Input::Persisted { seq }, out);
             }
-            Event::PersistFailed { seq } => self.feed(moment, Input::PersistFailed { seq }, out),
+            Event::PersistFailed { seq } => self.step_engine(moment, Input::PersistFailed { seq }, out),
             Event::Loaded {
                 fetch,
                 previous,
                 blocks,
             } => {
-                self.feed(
+                self.step_engine(
                     moment,
                     Input::Loaded {
                         fetch,
@@ -303,46 +309,46 @@ impl Replica {
                     out,
                 );
             }
-            Event::Executed(block) => self.executed_block(moment, &block, out),
-            Event::Space { enough } => self.feed(moment, Input::MayAppend(enough), out),
-            Event::Damaged { height, hash } => self.feed(moment, Input::Damaged { height, hash }, out),
+            Event::Executed(block) => self.on_block_executed(moment, &block, out),
+            Event::Space { enough } => self.step_engine(moment, Input::MayAppend(enough), out),
+            Event::Damaged { height, hash } => self.step_engine(moment, Input::Damaged { height, hash }, out),
             Event::Stop => {
                 self.stopping = true;
-                self.hand_over(moment, out);
+                self.transfer_leadership(moment, out);
             }
         }
     }
 
-    fn peer_up(&mut self, moment: &mut Moment<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
+    fn on_peer_up(&mut self, moment: &mut Moment<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
         // A delayed event for an older session must not replace the current session.
         if self.sessions.get(&peer).is_some_and(|live| *live >= session) {
             return;
         }
         self.sessions.insert(peer, session);
-        self.feed(moment, Input::PeerUp { peer, session }, out);
-        self.tell_standing(moment, peer, session, out);
+        self.step_engine(moment, Input::PeerUp { peer, session }, out);
+        self.send_clock_and_certificate(moment, peer, session, out);
     }
 
-    fn peer_down(&mut self, moment: &mut Moment<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
+    fn on_peer_down(&mut self, moment: &mut Moment<'_>, peer: Slot, session: SessionId, out: &mut Vec<Action>) {
         if self.sessions.get(&peer) == Some(&session) {
             self.sessions.remove(&peer);
-            self.clocks.lost(peer);
+            self.clocks.remove_peer(peer);
         }
-        self.held.drop_session(peer, session);
-        self.feed(moment, Input::PeerDown { peer, session }, out);
+        self.deferred.drop_session(peer, session);
+        self.step_engine(moment, Input::PeerDown { peer, session }, out);
     }
 
     /// Builds the blocks that are due, dispatches committed blocks for execution and flushes forwarded transactions.
     /// Call it after each batch of events.
-    pub fn flow(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    pub fn advance(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         self.clocks.observe(moment.now, moment.wall, self.executed_time);
         self.count_own_signature(moment, out);
-        self.end_change(moment, out);
-        self.cut_blocks(moment, out);
-        self.tell_members(out);
+        self.finish_change(moment, out);
+        self.propose_due_blocks(moment, out);
+        self.publish_membership(out);
         self.dispatch_execution(out);
-        self.forward(moment.now, out);
-        self.tell_refusals(out);
+        self.forward_pending(moment.now, out);
+        self.send_busy_reports(out);
     }
 
     /// Returns the leader and the session with it, if the leader is known and connected.
@@ -351,18 +357,18 @@ impl Replica {
         Some((leader, *self.sessions.get(&leader)?))
     }
 
-    fn ticked(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    fn on_tick(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         self.check_clock(moment, out);
-        self.feed(moment, Input::Tick, out);
-        self.certify_last(moment, out);
+        self.step_engine(moment, Input::Tick, out);
+        self.certify_tip(moment, out);
         if self.stopping {
-            self.hand_over(moment, out);
+            self.transfer_leadership(moment, out);
         }
-        self.expire_waiting(moment, out);
+        self.sweep_pending(moment, out);
         self.expire_reads(moment, out);
     }
 
-    fn message(
+    fn on_message(
         &mut self,
         moment: &mut Moment<'_>,
         from: Slot,
@@ -371,38 +377,38 @@ impl Replica {
         out: &mut Vec<Action>,
     ) {
         if let Message::Accepted(accepted) = &message {
-            self.agreement.reported(from, accepted.executed);
+            self.execution_quorum.record_report(from, accepted.executed);
         }
         match message {
-            Message::Append(append) => self.append_received(moment, from, session, append, out),
-            message => self.feed(moment, Input::Receive { from, session, message }, out),
+            Message::Append(append) => self.on_append(moment, from, session, append, out),
+            message => self.step_engine(moment, Input::Receive { from, session, message }, out),
         }
     }
 
     /// Queues an input for the engine, and processes it along with any inputs that its outputs trigger.
-    fn feed(&mut self, moment: &mut Moment<'_>, input: Input<ChainBlock>, out: &mut Vec<Action>) {
-        self.own_inputs.push_back(input);
-        self.drain(moment, out);
+    fn step_engine(&mut self, moment: &mut Moment<'_>, input: Input<ChainBlock>, out: &mut Vec<Action>) {
+        self.engine_inputs.push_back(input);
+        self.drain_engine_inputs(moment, out);
     }
 
-    fn drain(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
-        while let Some(input) = self.own_inputs.pop_front() {
+    fn drain_engine_inputs(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+        while let Some(input) = self.engine_inputs.pop_front() {
             let mut outputs = Vec::new();
             self.engine.step(moment.now, moment.entropy, input, &mut outputs);
             for output in outputs {
-                self.perform(moment, output, out);
+                self.on_engine_output(moment, output, out);
             }
         }
     }
 
-    fn perform(&mut self, moment: &Moment<'_>, output: Output<ChainBlock>, out: &mut Vec<Action>) {
+    fn on_engine_output(&mut self, moment: &Moment<'_>, output: Output<ChainBlock>, out: &mut Vec<Action>) {
         match output {
             Output::Persist { seq, operations, sync } => {
                 self.unsynced = self.unsynced.saturating_add(1);
-                let certificate = self.note_operations(&operations);
+                let certificate = self.track_log_operations(&operations);
                 out.push(Action::Persist { seq, operations, sync });
                 if let Some(certificate) = certificate {
-                    self.certificate_carried(&certificate, out);
+                    self.on_carried_certificate(&certificate, out);
                 }
             }
             Output::Send {
@@ -428,7 +434,7 @@ impl Replica {
                     "the engine's commit height decreased"
                 );
                 self.committed = upto;
-                self.chain.settled(upto.height);
+                self.chain.discard_below(upto.height);
             }
             Output::Fetch {
                 fetch,
@@ -443,10 +449,10 @@ impl Replica {
                     max_bytes,
                 });
             }
-            Output::ReadReady { ticket, height } => self.read_ready(ticket, Some(height), out),
-            Output::ReadLost { ticket } => self.read_ready(ticket, None, out),
-            Output::Role(change) => self.role_changed(moment, change, out),
-            Output::Sign { block, after, .. } => self.sign_later(block, after),
+            Output::ReadReady { ticket, height } => self.on_read_ready(ticket, Some(height), out),
+            Output::ReadLost { ticket } => self.on_read_ready(ticket, None, out),
+            Output::Role(change) => self.on_role_change(moment, change, out),
+            Output::Sign { block, after, .. } => self.schedule_signature(block, after),
             // Truncation is tracked through the log write, which orders it before that write's appends.
             Output::Truncated { .. } => {}
             Output::Evidence(evidence) => out.push(Action::Evidence(evidence)),
@@ -454,37 +460,37 @@ impl Replica {
         }
     }
 
-    fn role_changed(&mut self, moment: &Moment<'_>, change: RoleChange, out: &mut Vec<Action>) {
+    fn on_role_change(&mut self, moment: &Moment<'_>, change: RoleChange, out: &mut Vec<Action>) {
         let before = self.role;
         self.role = self.engine.status().role;
         match change {
             RoleChange::Follower { leader, .. } => {
                 self.leader = leader;
-                self.held.clear();
+                self.deferred.clear();
             }
             RoleChange::Candidate { .. } => self.leader = None,
             RoleChange::Leader { votes, .. } => {
                 self.role = Role::Leader;
                 self.leader = Some(self.slot);
-                self.held.clear();
-                self.begin_to_lead(moment, &votes, out);
+                self.deferred.clear();
+                self.on_elected(moment, &votes, out);
             }
         }
         if before == Role::Leader && self.role != Role::Leader {
-            self.pool.clear();
-            self.leading.stop();
+            self.mempool.clear();
+            self.proposer.stop();
         }
-        self.waiting.send_again();
+        self.waiting.resend_all();
     }
 
     /// Asks the engine to transfer leadership. Repeated calls try one target after another.
-    fn hand_over(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
-        self.feed(moment, Input::Transfer { to: None }, out);
+    fn transfer_leadership(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+        self.step_engine(moment, Input::Transfer { to: None }, out);
     }
 }
 
 /// Returns an action that sends a small frame on the control stream without waiting for a log write.
-fn frame(to: Slot, session: SessionId, frame: &PeerFrame) -> Action {
+fn send_control_frame(to: Slot, session: SessionId, frame: &PeerFrame) -> Action {
     Action::Send {
         to,
         session,

@@ -203,7 +203,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<Prepared, StartEr
         config.operations.listen.and(config.operations.tls.as_ref()),
     ];
     for tls in served.into_iter().flatten() {
-        http::acceptor(dir, tls)?;
+        http::load_tls_acceptor(dir, tls)?;
     }
     let key_path = dir.join(KEY_FILE);
     let key = key_file::read(&key_path, passphrase)?;
@@ -244,22 +244,22 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<Prepared, StartEr
 /// # Errors
 /// A [`StartError`] if the node fails to start or halts.
 pub async fn run(prepared: Prepared, logs: LogFilter, stop: impl Future<Output = ()>) -> Result<Ended, StartError> {
-    let lock = lock(&prepared.dir)?;
+    let lock = lock_directory(&prepared.dir)?;
     let health = Health::default();
     let supervised = Supervised::begin(health.clone());
     let (config, credentials) = (&prepared.config.operations, prepared.credentials.operations.clone());
     let _answers = Server::start_with(config, &prepared.dir, health.clone(), logs, credentials)?;
     let stop = async {
         stop.await;
-        supervised.stops();
+        supervised.stopping();
     };
-    let ended = take_part(&prepared, &health, &supervised, stop).await;
+    let ended = start_and_serve(&prepared, &health, &supervised, stop).await;
     drop(lock);
     ended
 }
 
 /// Opens the store, runs state sync if necessary, loads the replica and serves until the node stops.
-async fn take_part(
+async fn start_and_serve(
     prepared: &Prepared,
     health: &Health,
     supervised: &Supervised,
@@ -274,7 +274,7 @@ async fn take_part(
     let wrong = |error: StoreError| failed(error.to_string());
     let starts = store.starts().map_err(wrong)?;
     let mut kept = Kept::read(prepared, starts)?;
-    restore_genesis(prepared, &store).map_err(wrong)?;
+    repair_genesis_block(prepared, &store).map_err(wrong)?;
     let mut stop = std::pin::pin!(stop);
     let place = tokio::select! {
         place = identity::find(prepared, &store) => place?,
@@ -304,8 +304,8 @@ async fn take_part(
         let changes: Vec<_> = cut.into_iter().chain([LogChange::Recover(restart.lacking)]).collect();
         store.write_log(&changes, true).map_err(wrong)?;
     }
-    let parts = Parts::begin(prepared, &place, store.clone(), executor, restart, kept, ticks)?;
-    health.takes_part(parts.running());
+    let parts = Parts::start(prepared, &place, store.clone(), executor, restart, kept, ticks)?;
+    health.set_running(parts.handles());
     supervised.ready(&place.node.name);
     let ended = parts.serve(stop).await;
     if ended.is_ok() {
@@ -316,7 +316,7 @@ async fn take_part(
 }
 
 /// Rewrites block 0 if the stored copy is corrupt. It is derived from the genesis file, so no peer is needed.
-fn restore_genesis(prepared: &Prepared, store: &Store) -> Result<(), StoreError> {
+fn repair_genesis_block(prepared: &Prepared, store: &Store) -> Result<(), StoreError> {
     match store.block(Height::ZERO) {
         Ok(_) => return Ok(()),
         Err(error) if error.is_environmental() && !matches!(error, StoreError::DamagedBlock { .. }) => {
@@ -328,7 +328,7 @@ fn restore_genesis(prepared: &Prepared, store: &Store) -> Result<(), StoreError>
     store.write_log(&[LogChange::Restore(prepared.genesis.block())], true)
 }
 
-fn lock(dir: &Path) -> Result<File, StartError> {
+fn lock_directory(dir: &Path) -> Result<File, StartError> {
     let path = dir.join(LOCK_FILE);
     let failed = |source| StartError::File {
         path: path.clone(),
@@ -362,7 +362,7 @@ fn open_store(prepared: &Prepared, data: &Path) -> Result<Store, StartError> {
         return Err(StartError::LostStore { data: data.to_owned() });
     }
     if used {
-        rollback_check::look_before_opening(prepared, data)?;
+        rollback_check::check_before_opening(prepared, data)?;
     }
     let store = if used {
         Store::open_with(data, &options).map_err(|error| failed(error.to_string()))?

@@ -30,9 +30,9 @@ use self::certificates::Earlier;
 pub use self::certificates::Signed;
 use crate::evidence::equivocation::{Suspicion, Witness};
 use crate::evidence::fork::{Contradiction, Others};
-use crate::limits::REMEMBERED_BLOCKS;
-use crate::membership::keyring::listed;
-use crate::protocol::block::{ChainBlock, clip, take_blocks, vote_entries, with_blocks};
+use crate::limits::CACHED_BLOCKS;
+use crate::membership::keyring::voter_keys;
+use crate::protocol::block::{ChainBlock, clamp_commit, decode_vote_entries, take_blocks, with_blocks};
 use crate::protocol::peer::BlockBytes;
 use crate::validation::signature_cache::VerifiedMemory;
 
@@ -110,23 +110,23 @@ pub enum ChainNews {
 pub struct Inspector {
     slot: Slot,
     network: NetworkId,
-    verified: Arc<VerifiedMemory>,
+    signatures: Arc<VerifiedMemory>,
     /// Valid blocks by hash. `order` lists them oldest first, and the oldest are evicted at the cache limit.
-    checked: HashMap<Hash, Known>,
-    most: usize,
+    cache: HashMap<Hash, Known>,
+    cache_limit: usize,
     order: VecDeque<Hash>,
     /// The tip of the committed chain at startup. It has no entry in the cache.
-    beginning: Arc<ChainTip>,
+    startup_tip: Arc<ChainTip>,
     /// The local tip. It is kept outside the cache, so that its children can always be validated.
-    end: Arc<ChainTip>,
+    local_tip: Arc<ChainTip>,
     /// The block at which the leader's chain was last found to match the local chain.
-    meeting: Arc<ChainTip>,
+    match_point: Arc<ChainTip>,
     /// Headers of branches that compete with the local chain.
-    others: Others,
+    forks: Others,
     /// The statements that each node has signed recently.
-    witness: Witness,
+    equivocations: Witness,
     /// The last certificate that was verified.
-    judged: Option<Certificate>,
+    last_certificate: Option<Certificate>,
 }
 
 impl Inspector {
@@ -142,80 +142,80 @@ impl Inspector {
         let mut inspector = Self {
             slot,
             network: beginning.network(),
-            verified,
-            checked: HashMap::new(),
-            most: REMEMBERED_BLOCKS,
+            signatures: verified,
+            cache: HashMap::new(),
+            cache_limit: CACHED_BLOCKS,
             order: VecDeque::new(),
-            end: Arc::clone(&beginning),
-            meeting: Arc::clone(&beginning),
-            beginning,
-            others: Others::default(),
-            witness: Witness::default(),
-            judged: None,
+            local_tip: Arc::clone(&beginning),
+            match_point: Arc::clone(&beginning),
+            startup_tip: beginning,
+            forks: Others::default(),
+            equivocations: Witness::default(),
+            last_certificate: None,
         };
         stored
             .filter_map(|block| Known::of(&block))
-            .for_each(|known| inspector.hear(ChainNews::Ends(known)));
+            .for_each(|known| inspector.on_tip_update(ChainNews::Ends(known)));
         inspector
     }
 
     /// Sets the maximum number of cached blocks.
     #[must_use]
-    pub fn remembering(mut self, most: usize) -> Self {
-        self.most = most;
+    pub fn with_cache_limit(mut self, most: usize) -> Self {
+        self.cache_limit = most;
         self
     }
 
     /// Returns the certified fork that messages have revealed since the last call, if any.
-    pub fn contradiction(&mut self) -> Option<Contradiction> {
-        self.others.take()
+    pub fn take_fork(&mut self) -> Option<Contradiction> {
+        self.forks.take()
     }
 
     /// Returns the possible misbehaviour that messages have revealed since the last call.
-    pub fn suspicions(&mut self) -> Vec<Suspicion> {
-        self.witness.take()
+    pub fn take_evidence_candidates(&mut self) -> Vec<Suspicion> {
+        self.equivocations.take()
     }
 
     /// Checks a header from a peer, valid or not, for forks and equivocation.
-    fn see(&mut self, stored: &dyn Ancestors, shown: &SignedHeader, hash: Hash) {
-        let end = self.end.id().height;
-        self.others.see(stored, end, hash, shown);
-        let suspicion = self.witness.compare(stored, end, shown);
-        self.witness
-            .suspect(suspicion.filter(|_| self.is_signed(stored, shown, hash)));
+    fn observe_header(&mut self, stored: &dyn Ancestors, shown: &SignedHeader, hash: Hash) {
+        let end = self.local_tip.id().height;
+        self.forks.observe_header(stored, end, hash, shown);
+        let suspicion = self.equivocations.compare(stored, end, shown);
+        self.equivocations
+            .push_candidate(suspicion.filter(|_| self.is_signed(stored, shown, hash)));
     }
 
     /// Returns whether the proposer signed this header, with a key from the current membership or from the one that the
     /// header references. This filters out forged headers before they cause further work.
     fn is_signed(&self, stored: &dyn Ancestors, shown: &SignedHeader, hash: Hash) -> bool {
-        let now = Arc::clone(self.end.membership());
+        let now = Arc::clone(self.local_tip.membership());
         let memberships = [Some(now), stored.membership(shown.header.membership)];
         let keys = memberships.iter().flatten();
-        keys.flat_map(|membership| listed(shown.header.proposer, membership))
+        keys.flat_map(|membership| voter_keys(shown.header.proposer, membership))
             .any(|(_, key)| signature::verify(&key, &hash, &shown.signature))
     }
 
     /// Records an update about the local chain, so that blocks that extend it can be validated.
-    pub fn hear(&mut self, news: ChainNews) {
+    pub fn on_tip_update(&mut self, news: ChainNews) {
         match news {
             ChainNews::Ends(known) => {
-                self.end = Arc::clone(&known.tip);
-                self.remember(known);
+                self.local_tip = Arc::clone(&known.tip);
+                self.cache_block(known);
             }
-            ChainNews::Meets(tip) => self.meeting = tip,
+            ChainNews::Meets(tip) => self.match_point = tip,
         }
     }
 
     /// Caches a valid block, so that its children can be validated.
-    pub fn remember(&mut self, known: Known) {
+    pub fn cache_block(&mut self, known: Known) {
         let hash = known.tip.id().hash;
-        self.witness.block(known.tip.header(), known.signature);
-        if self.checked.insert(hash, known).is_none() {
+        self.equivocations.record_header(known.tip.header(), known.signature);
+        if self.cache.insert(hash, known).is_none() {
             self.order.push_back(hash);
         }
-        while self.order.len() > self.most {
+        while self.order.len() > self.cache_limit {
             if let Some(oldest) = self.order.pop_front() {
-                self.checked.remove(&oldest);
+                self.cache.remove(&oldest);
             }
         }
     }
@@ -224,56 +224,61 @@ impl Inspector {
     ///
     /// # Errors
     /// Fails if the message is one that no honest node sends.
-    pub fn inspect(
+    pub fn validate(
         &mut self,
         stored: &dyn Ancestors,
         from: Slot,
         message: Message<BlockBytes>,
     ) -> Result<Message<ChainBlock>, Finding> {
         match message {
-            Message::Append(append) => self.append(stored, append).map(Message::Append),
+            Message::Append(append) => self.validate_append(stored, append).map(Message::Append),
             Message::VoteAnswer(mut answer) if answer.granted => {
                 // A vote that refers to an unknown block is a late response to an old candidacy. It does not count, but
                 // the voter is not at fault.
-                match self.tip(&answer.last.hash) {
-                    Some(last) => self.vote(from, &mut answer, &last)?,
+                match self.find_tip(&answer.last.hash) {
+                    Some(last) => self.validate_vote(from, &mut answer, &last)?,
                     None => answer.granted = false,
                 }
                 Ok(Message::VoteAnswer(answer))
             }
             Message::Hello(hello) => {
-                self.hello(from, hello.incarnation)?;
+                self.validate_hello(from, hello.incarnation)?;
                 Ok(Message::Hello(hello))
             }
-            Message::Found(found) => self.found(stored, found).map(Message::Found),
+            Message::Found(found) => self.validate_repair_response(stored, found).map(Message::Found),
             other => other.map_blocks(|bytes| Ok(ChainBlock::stored(Block::decode(bytes.as_slice())?))),
         }
     }
 
     /// Validates an append. If none of its blocks has a known parent, it is passed on without blocks, and the engine
     /// responds with what it has.
-    fn append(&mut self, stored: &dyn Ancestors, append: Append<BlockBytes>) -> Result<Append<ChainBlock>, Finding> {
+    fn validate_append(
+        &mut self,
+        stored: &dyn Ancestors,
+        append: Append<BlockBytes>,
+    ) -> Result<Append<ChainBlock>, Finding> {
         let (mut append, encoded) = take_blocks(append);
-        let mut parent = self.tip(&append.previous.hash);
+        let mut parent = self.find_tip(&append.previous.hash);
         let mut blocks: Vec<ChainBlock> = Vec::new();
         let (mut fresh, mut proposers) = (Vec::new(), ProposerClaims::default());
         for bytes in encoded {
             let block = Block::decode(bytes.as_slice())?;
             if let Some(shown) = SignedHeader::of(&block) {
-                self.see(stored, &shown, block.hash());
+                self.observe_header(stored, &shown, block.hash());
             }
             if let Some(certificate) = &block.body().certificate {
-                self.others.judge(stored, self.end.id().height, certificate);
+                self.forks
+                    .observe_certificate(stored, self.local_tip.id().height, certificate);
             }
             if blocks.is_empty() {
                 // Blocks below the committed tip at startup are not cached, so the append starts at the first block
                 // whose parent is known.
-                parent = self.tip(&block.header().previous);
+                parent = self.find_tip(&block.header().previous);
             }
             let Some(tip) = parent.clone() else {
                 // The parent is unknown, but the block itself may be known. If so, start the append there and validate
                 // the blocks after it.
-                if let Some(known) = self.tip(&block.hash()) {
+                if let Some(known) = self.find_tip(&block.hash()) {
                     append.previous = known.id();
                 }
                 continue;
@@ -282,27 +287,27 @@ impl Inspector {
                 append.previous = tip.id();
             }
             // The hash covers everything except the proposer's signature, so if both match, this is the cached block.
-            let known = self.checked.get(&block.hash());
+            let known = self.cache.get(&block.hash());
             if let Some(known) = known.filter(|known| known.signature.as_ref() == block.signature()) {
                 parent = Some(Arc::clone(&known.tip));
                 blocks.push(ChainBlock::received(block, bytes.into_vec(), Arc::clone(&known.tip)));
                 continue;
             }
-            let Some(next) = self.check(stored, &tip, &blocks, &block, &mut proposers)? else {
-                append.commit = clip(append.commit, tip.id());
+            let Some(next) = self.check_block(stored, &tip, &blocks, &block, &mut proposers)? else {
+                append.commit = clamp_commit(append.commit, tip.id());
                 break;
             };
-            self.witness.opening(&block, tip.id());
+            self.equivocations.record_opening_votes(&block, tip.id());
             fresh.push(block.clone());
             blocks.push(ChainBlock::received(block, bytes.into_vec(), Arc::clone(&next)));
             parent = Some(next);
         }
-        self.verify(&fresh, &proposers)?;
+        self.verify_signatures(&fresh, &proposers)?;
         blocks
             .iter()
             .filter_map(Known::of)
-            .for_each(|known| self.remember(known));
-        let beginning = self.beginning.id();
+            .for_each(|known| self.cache_block(known));
+        let beginning = self.startup_tip.id();
         if blocks.is_empty() && append.previous.height < beginning.height {
             // Every leader has the committed blocks. Refer to the committed tip, so that the leader continues from
             // there.
@@ -315,7 +320,7 @@ impl Inspector {
     /// Checks that `block` is a valid child of `parent`, and adds the proposer's signature to `proposers` for batch
     /// verification. `blocks` are the earlier blocks of the same append. Returns `None` if the block carries a
     /// certificate for an ancestor that is not available right now; the leader will resend the block.
-    fn check(
+    fn check_block(
         &self,
         stored: &dyn Ancestors,
         parent: &ChainTip,
@@ -324,7 +329,7 @@ impl Inspector {
         proposers: &mut ProposerClaims,
     ) -> Result<Option<Arc<ChainTip>>, Finding> {
         let earlier = Earlier {
-            inspector: self,
+            validator: self,
             stored,
             parent,
             blocks,
@@ -332,10 +337,10 @@ impl Inspector {
         };
         let checked = if block.recovery().is_some() {
             // A forced recovery block itself lists the nodes that may sign it.
-            parent.check_among(block, &earlier)
+            parent.check_with_ancestors(block, &earlier)
         } else {
             let signature = block.signature().copied();
-            let good = parent.check_signed(block, &earlier);
+            let good = parent.check_except_signature(block, &earlier);
             good.and_then(|next| {
                 proposers.push(parent.membership(), block.header(), block.hash(), signature)?;
                 Ok(next)
@@ -353,8 +358,8 @@ impl Inspector {
 
     /// Rejects a hello from a peer that has the right key but a different data directory. Such a peer is not bound by
     /// that node's earlier promises, so it gets no response (M-2 and M-3 in `docs/consensus.md`).
-    fn hello(&self, from: Slot, found: Incarnation) -> Result<(), Finding> {
-        match self.end.membership().in_slot(from).next() {
+    fn validate_hello(&self, from: Slot, found: Incarnation) -> Result<(), Finding> {
+        match self.local_tip.membership().in_slot(from).next() {
             Some(node) if node.incarnation != found => Err(Finding::Incarnation {
                 found,
                 expected: node.incarnation,
@@ -365,11 +370,15 @@ impl Inspector {
 
     /// Validates a repair response. The block was requested by its hash, which covers everything except the proposer's
     /// signature.
-    fn found(&self, stored: &dyn Ancestors, found: Found<BlockBytes>) -> Result<Found<ChainBlock>, Finding> {
+    fn validate_repair_response(
+        &self,
+        stored: &dyn Ancestors,
+        found: Found<BlockBytes>,
+    ) -> Result<Found<ChainBlock>, Finding> {
         let Found { height, hash, block } = found;
         let block = block.map(|bytes| Block::decode(bytes.as_slice())).transpose()?;
         let block = match block {
-            Some(block) if block.header().height > Height::ZERO => match self.signers(stored, &block) {
+            Some(block) if block.header().height > Height::ZERO => match self.proposer_membership(stored, &block) {
                 Some(membership) => {
                     let checked = rules::check_proposer(&membership, &block);
                     checked.map_err(|fault| Finding::Fault { height, fault })?;
@@ -386,48 +395,50 @@ impl Inspector {
 
     /// Returns the membership in force just before `block`, which contains its proposer's key. The block's hash must be
     /// known to be in the chain.
-    fn signers(&self, stored: &dyn Ancestors, block: &Block) -> Option<Arc<Membership>> {
+    fn proposer_membership(&self, stored: &dyn Ancestors, block: &Block) -> Option<Arc<Membership>> {
         let header = block.header();
         let height = match header.kind {
             Kind::Membership => stored.header(header.height.previous()?)?.1.membership,
             Kind::Opening | Kind::Transactions => header.membership,
         };
-        if height == self.end.membership_height() {
-            return Some(Arc::clone(self.end.membership()));
+        if height == self.local_tip.membership_height() {
+            return Some(Arc::clone(self.local_tip.membership()));
         }
         stored.membership(height)
     }
 
     /// Verifies all signatures in one batch. If that fails, verifies them again to find the invalid one.
-    fn verify(&self, blocks: &[Block], proposers: &ProposerClaims) -> Result<(), Finding> {
+    fn verify_signatures(&self, blocks: &[Block], proposers: &ProposerClaims) -> Result<(), Finding> {
         let transactions: Vec<_> = blocks.iter().flat_map(Block::transactions).collect();
-        let known = self.verified.known(&transactions);
+        let known = self.signatures.known(&transactions);
         let blocks: Vec<&Block> = blocks.iter().collect();
         let mut verdicts = known.iter().copied();
-        let claims = signatures::claims(&blocks, proposers, |_| verdicts.next().unwrap_or(false));
-        if claims.is_some_and(|claims| self.verified.are_good(&claims)) {
+        let claims = signatures::collect_signatures(&blocks, proposers, |_| verdicts.next().unwrap_or(false));
+        if claims.is_some_and(|claims| self.signatures.are_valid(&claims)) {
             return Ok(());
         }
         let mut verdicts = known.into_iter();
         let bad = |(height, fault)| Finding::Fault { height, fault };
         proposers.check().map_err(bad)?;
-        Ok(signatures::check_unless(&blocks, |_| verdicts.next().unwrap_or(false))?)
+        Ok(signatures::check_unverified(&blocks, |_| {
+            verdicts.next().unwrap_or(false)
+        })?)
     }
 
-    fn tip(&self, hash: &Hash) -> Option<Arc<ChainTip>> {
-        if let Some(end) = [&self.end, &self.meeting, &self.beginning]
+    fn find_tip(&self, hash: &Hash) -> Option<Arc<ChainTip>> {
+        if let Some(end) = [&self.local_tip, &self.match_point, &self.startup_tip]
             .into_iter()
             .find(|end| end.id().hash == *hash)
         {
             return Some(Arc::clone(end));
         }
-        self.checked.get(hash).map(|known| Arc::clone(&known.tip))
+        self.cache.get(hash).map(|known| Arc::clone(&known.tip))
     }
 
     /// Verifies a granted vote, and keeps only the signatures that count. The voter signs with all its keys, because it
     /// may not know the candidate's membership.
-    fn vote(&mut self, from: Slot, answer: &mut VoteAnswer, last: &ChainTip) -> Result<(), Finding> {
-        let entries = vote_entries(&answer.signature).ok_or(Finding::Vote)?;
+    fn validate_vote(&mut self, from: Slot, answer: &mut VoteAnswer, last: &ChainTip) -> Result<(), Finding> {
+        let entries = decode_vote_entries(&answer.signature).ok_or(Finding::Vote)?;
         let statement = VoteStatement {
             network: self.network,
             engine: EngineId::Raft,
@@ -442,13 +453,13 @@ impl Inspector {
             let found = signed.find(|entry| signature::verify(&key, &hash, &entry.signature))?;
             Some(SignatureEntry { outgoing, ..*found })
         };
-        let keys: Vec<_> = listed(from, last.membership()).collect();
+        let keys: Vec<_> = voter_keys(from, last.membership()).collect();
         let counting: Vec<_> = keys.iter().copied().filter_map(signed_by).collect();
         if counting.is_empty() && !keys.is_empty() {
             return Err(Finding::Vote);
         }
         if let Some(entry) = counting.first() {
-            self.witness.vote((statement, entry.signature));
+            self.equivocations.record_vote((statement, entry.signature));
         }
         // The engine counts a voter in every voter set that lists it, so the vote is granted only if all its listed
         // keys have signed.

@@ -227,8 +227,9 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
                 .next()
                 .unwrap_or_default()
                 .trim_start_matches("error: ");
-            Err(output
-                .failed(&Failure::usage(message.trim()).hint("see `quipu help`, or run the subcommand with --help")))
+            Err(output.report_error(
+                &Failure::usage(message.trim()).hint("see `quipu help`, or run the subcommand with --help"),
+            ))
         }
         _ => {
             let _ = error.print();

@@ -20,7 +20,7 @@ use quipu_genesis::text::write_time;
 use quipu_ledger::codec::DecodeError;
 
 /// Clock skew up to which the network's time is not reported as being ahead.
-const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
+const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// Advice for an error of the operating system while a store is read or written.
 pub(crate) const ENVIRONMENT_HINT: &str = "this is a problem of the system, not of the data; check the limit on \
@@ -83,7 +83,7 @@ impl Failure {
         } else {
             "file"
         };
-        let name = quipu_ledger::display::in_line(path.to_string_lossy().as_bytes());
+        let name = quipu_ledger::display::escape_inline(path.to_string_lossy().as_bytes());
         Self::general(code, format!("{name}: cannot {action} it: {error}"))
     }
 
@@ -210,7 +210,7 @@ pub(crate) fn rejection_text(rejection: &Rejection) -> String {
 /// Whether `time` is ahead of this machine's clock by more than [`CLOCK_SKEW_TOLERANCE`].
 fn is_ahead(time: TimeMs) -> bool {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Duration::from_millis(time.get()) > now.saturating_add(CLOCKS_DIFFER)
+    Duration::from_millis(time.get()) > now.saturating_add(CLOCK_SKEW_TOLERANCE)
 }
 
 impl From<Rejection> for Failure {

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use quipu_client::file_hash;
-use quipu_ledger::display::in_line;
+use quipu_ledger::display::escape_inline;
 
 use crate::error::Failure;
 
@@ -14,7 +14,7 @@ pub(crate) fn name(path: &Path) -> String {
     if path == "-" {
         "standard input".to_owned()
     } else {
-        in_line(path.to_string_lossy().as_bytes())
+        escape_inline(path.to_string_lossy().as_bytes())
     }
 }
 

@@ -28,6 +28,6 @@ fn main() -> ExitCode {
     };
     match cli.command.run(&cli.global, &output) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => output.failed(&failure),
+        Err(failure) => output.report_error(&failure),
     }
 }

@@ -46,7 +46,7 @@ impl Output {
     }
 
     /// Whether to draw progress bars: the format is text and standard error is a terminal.
-    pub(crate) fn is_watched(self) -> bool {
+    pub(crate) fn is_interactive(self) -> bool {
         !self.is_json() && io::stderr().is_terminal()
     }
 
@@ -78,7 +78,7 @@ impl Output {
         let mut out = io::stdout().lock();
         writeln!(out, "{line}")
             .and_then(|()| out.flush())
-            .map_err(|error| unwritten(&error))
+            .map_err(|error| stdout_error(&error))
     }
 
     /// Writes raw bytes to standard output.
@@ -86,7 +86,7 @@ impl Output {
         let mut out = io::stdout().lock();
         out.write_all(bytes)
             .and_then(|()| out.flush())
-            .map_err(|error| unwritten(&error))
+            .map_err(|error| stdout_error(&error))
     }
 
     /// Writes a note to standard error. Does nothing in JSON mode.
@@ -99,11 +99,11 @@ impl Output {
 
     /// The exit code for a usage error that has already been printed.
     pub(crate) fn usage_exit(self) -> ExitCode {
-        ExitCode::from(code_of(Exit::Usage))
+        ExitCode::from(exit_code(Exit::Usage))
     }
 
     /// Prints the error to standard error and returns its exit code.
-    pub(crate) fn failed(self, failure: &Failure) -> ExitCode {
+    pub(crate) fn report_error(self, failure: &Failure) -> ExitCode {
         if failure.exit != Exit::Quiet {
             let mut err = io::stderr().lock();
             // If this write fails, the exit code still reports the error.
@@ -115,12 +115,12 @@ impl Output {
                 writeln!(err, "error: {}\nhint: {}", failure.message, failure.hint)
             };
         }
-        ExitCode::from(code_of(failure.exit))
+        ExitCode::from(exit_code(failure.exit))
     }
 }
 
 /// The error for a failed write to standard output. A closed pipe ends the program silently with exit code 0.
-pub(crate) fn unwritten(error: &io::Error) -> Failure {
+pub(crate) fn stdout_error(error: &io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::BrokenPipe => Failure::new(Exit::Quiet, "closed", "the output pipe was closed"),
         _ => Failure::general("io", format!("standard output cannot be written: {error}")),
@@ -128,7 +128,7 @@ pub(crate) fn unwritten(error: &io::Error) -> Failure {
 }
 
 /// The numeric exit code.
-const fn code_of(exit: Exit) -> u8 {
+const fn exit_code(exit: Exit) -> u8 {
     match exit {
         Exit::Quiet => 0,
         Exit::Failure => 1,

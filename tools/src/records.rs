@@ -74,7 +74,7 @@ struct Detected {
 impl Rows {
     /// Starts at the beginning of `input`. `key` is a field that every row has: it identifies the header of a CSV file.
     pub(crate) fn open(input: &Input, options: &ReadOptions, key: &str) -> Result<Self, Failure> {
-        Self::detect(input, options, key).map_err(|problem| input.refuse(problem))
+        Self::detect(input, options, key).map_err(|problem| input.to_cli_error(problem))
     }
 
     fn detect(input: &Input, options: &ReadOptions, key: &str) -> Result<Self, Problem> {
@@ -148,6 +148,6 @@ impl Iterator for Rows {
             Source::Objects(objects) => objects.next(),
         };
         self.failed = row.is_err();
-        row.map_err(|problem| self.input.refuse(problem)).transpose()
+        row.map_err(|problem| self.input.to_cli_error(problem)).transpose()
     }
 }

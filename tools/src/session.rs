@@ -53,23 +53,23 @@ impl Session {
     /// Like [`Self::open`], but in a development network the default key file is `own_key`.
     pub(crate) fn open_as(global: &Global, identity: &Identity, own_key: &str) -> Result<Self, Failure> {
         let genesis = genesis_of(global)?;
-        let key = key_of(global, identity, own_key)?.ok_or_else(no_key)?;
-        Self::with(global, genesis, key)
+        let key = key_of(global, identity, own_key)?.ok_or_else(missing_key_error)?;
+        Self::new(global, genesis, key)
     }
 
     /// Like [`Self::open`], but uses `other` if no key was given and the network has no default key.
     pub(crate) fn open_or(global: &Global, identity: &Identity, other: Option<&SecretKey>) -> Result<Self, Failure> {
         let genesis = genesis_of(global)?;
         let key = key_of(global, identity, CLIENT_KEY_FILE)?.or_else(|| other.cloned());
-        Self::with(global, genesis, key.ok_or_else(no_key)?)
+        Self::new(global, genesis, key.ok_or_else(missing_key_error)?)
     }
 
     /// Opens a session with `key` to the network given on the command line.
-    pub(crate) fn of(global: &Global, key: SecretKey) -> Result<Self, Failure> {
-        Self::with(global, genesis_of(global)?, key)
+    pub(crate) fn with_key(global: &Global, key: SecretKey) -> Result<Self, Failure> {
+        Self::new(global, genesis_of(global)?, key)
     }
 
-    fn with(global: &Global, genesis: Genesis, key: SecretKey) -> Result<Self, Failure> {
+    fn new(global: &Global, genesis: Genesis, key: SecretKey) -> Result<Self, Failure> {
         let contacts = global.contacts();
         let client = Client::for_network(
             known_network(genesis.block(), &contacts),
@@ -105,14 +105,14 @@ impl Session {
     }
 
     /// Creates another client with the same key, for the nodes of `membership`.
-    pub(crate) fn towards(&self, membership: &Membership) -> Result<Client, Failure> {
+    pub(crate) fn client_for(&self, membership: &Membership) -> Result<Client, Failure> {
         let network = known_network(self.genesis.block(), &self.contacts).starting_with(&membership.nodes);
         Ok(Client::for_network(network, &self.key, ClientSettings::default())?)
     }
 
     /// Creates another client with the same key and its own connections. If `node` is given, it connects only to that
     /// node.
-    pub(crate) fn another(&self, node: Option<&str>) -> Result<Client, Failure> {
+    pub(crate) fn new_client(&self, node: Option<&str>) -> Result<Client, Failure> {
         let mut network = known_network(self.genesis.block(), &self.contacts);
         if let Some(name) = node {
             if self.genesis.membership().nodes.iter().all(|node| node.name != name) {
@@ -170,7 +170,7 @@ fn genesis_of(global: &Global) -> Result<Genesis, Failure> {
     read_genesis(&locate(global, CLIENT_KEY_FILE)?.0)
 }
 
-pub(crate) fn no_key() -> Failure {
+pub(crate) fn missing_key_error() -> Failure {
     Failure::usage("no key was given").hint("pass a member's key file with --key or QUIPU_KEY")
 }
 
@@ -178,7 +178,10 @@ pub(crate) fn no_key() -> Failure {
 fn key_of(global: &Global, identity: &Identity, own_key: &str) -> Result<Option<SecretKey>, Failure> {
     let (_, default) = locate(global, own_key)?;
     let given = identity.key.clone().filter(|path| !path.as_os_str().is_empty());
-    given.or(default).map(|file| passphrase::open(&file)).transpose()
+    given
+        .or(default)
+        .map(|file| passphrase::load_secret_key(&file))
+        .transpose()
 }
 
 /// Returns the path of the genesis given on the command line, and the path of `own_key` if the network directory has
@@ -247,7 +250,7 @@ pub(crate) fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Res
 }
 
 /// The error for a response whose type does not match the request.
-pub(crate) fn unexpected(answer: &Answer) -> Failure {
+pub(crate) fn unexpected_response(answer: &Answer) -> Failure {
     let mut text = format!("{answer:?}");
     text.truncate(text.char_indices().nth(120).map_or(text.len(), |(index, _)| index));
     Failure::general("protocol", format!("the node sent an unexpected response: {text}"))

@@ -20,19 +20,19 @@ use crate::output::LogOperation;
 /// The state of a node that is recovering from lost writes.
 #[derive(Clone, Debug)]
 pub(super) struct Recovery {
-    pub(super) heard: Heard,
+    pub(super) responses: Heard,
     /// Promises that the local disk did not cover, by reporting peer. The local watermark is under this node's own
     /// slot.
-    forgotten: BTreeMap<Slot, Promise>,
+    lost_promises: BTreeMap<Slot, Promise>,
     /// When to resend `Hello` to peers that have not responded or were not active.
-    pub(super) due: Tick,
+    pub(super) resend_at: Tick,
     /// The block that is recorded on disk as the target of the recovery.
-    noted: Option<BlockId>,
+    recorded_target: Option<BlockId>,
 }
 
 /// The field-wise maximum of two promises. The later block supersedes the earlier, because only uncommitted blocks are
 /// ever replaced.
-pub(super) fn most(one: Promise, other: Promise) -> Promise {
+pub(super) fn max_promise(one: Promise, other: Promise) -> Promise {
     let place = |id: &BlockId| (id.term, id.height);
     Promise {
         start: one.start.max(other.start),
@@ -44,8 +44,12 @@ pub(super) fn most(one: Promise, other: Promise) -> Promise {
 
 impl Recovery {
     /// The maximum of all lost promises.
-    fn promised(&self) -> Promise {
-        self.forgotten.values().copied().reduce(most).unwrap_or_default()
+    fn max_lost_promise(&self) -> Promise {
+        self.lost_promises
+            .values()
+            .copied()
+            .reduce(max_promise)
+            .unwrap_or_default()
     }
 }
 
@@ -59,9 +63,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
     ///   ended there. That node still had, or had legitimately truncated, everything that it acknowledged in earlier
     ///   terms. Anything that it appended afterwards and lost was acknowledged in that term or later. Only the
     ///   watermark loaded at startup counts, because blocks appended during recovery prove nothing about what was lost.
-    pub(super) fn misses(&self, promised: &Promise) -> (bool, bool) {
+    pub(super) fn missing_vote_and_block(&self, promised: &Promise) -> (bool, bool) {
         let voted = promised.vote > self.vote.term;
-        let sound_in = self.rules.sound_in(self.log.tip().term, self.noted_in);
+        let sound_in = self.rules.sound_in(self.log.tip().term, self.watermark_term);
         // Having committed up to the block's height is as good as having the block. See `try_finish_recovery`.
         let accepted = !self.rules.settles(self.commit.height, promised.accepted.height)
             && !self.log.contains(promised.accepted)
@@ -70,51 +74,51 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Enters recovery, and forfeits this node's vote in every term in which it may have voted.
-    pub(super) fn recover(&mut self, heard: Heard, forgotten: BTreeMap<Slot, Promise>) {
+    pub(super) fn begin_recovery(&mut self, heard: Heard, forgotten: BTreeMap<Slot, Promise>) {
         let votes = forgotten.values().map(|promise| promise.vote);
         let terms = heard.values().map(|stand| stand.term);
         let spent = votes.chain(terms).max().unwrap_or(Term::ZERO);
-        self.participation = Participation::Recovering(Recovery {
-            heard,
-            forgotten,
-            due: self.now.plus(self.settings.election_max_ms),
-            noted: None,
+        self.startup = Participation::Recovering(Recovery {
+            responses: heard,
+            lost_promises: forgotten,
+            resend_at: self.now.plus(self.settings.election_max_ms),
+            recorded_target: None,
         });
-        self.note_recovery();
-        self.spend(spent);
+        self.record_recovery_target();
+        self.forfeit_vote(spent);
     }
 
     /// Handles a `Welcome` during recovery. `remembered` is the peer's recorded promise, if the local disk does not
     /// cover it.
-    pub(super) fn learn(&mut self, from: Slot, stand: Stand, remembered: Option<Promise>) {
-        let Participation::Recovering(recovery) = &mut self.participation else {
+    pub(super) fn on_recovery_response(&mut self, from: Slot, stand: Stand, remembered: Option<Promise>) {
+        let Participation::Recovering(recovery) = &mut self.startup else {
             return;
         };
-        recovery.heard.insert(from, stand);
-        recovery.forgotten.extend(remembered.map(|promise| (from, promise)));
-        self.note_recovery();
-        self.spend(remembered.map_or(Term::ZERO, |promise| promise.vote).max(stand.term));
-        self.try_leave_recovery();
+        recovery.responses.insert(from, stand);
+        recovery.lost_promises.extend(remembered.map(|promise| (from, promise)));
+        self.record_recovery_target();
+        self.forfeit_vote(remembered.map_or(Term::ZERO, |promise| promise.vote).max(stand.term));
+        self.try_finish_recovery();
     }
 
     /// Records the recovery target on disk if it has changed. After a restart, the disk might cover every promise
     /// reported then, and still lack a block that this process learned about.
-    fn note_recovery(&mut self) {
-        let Participation::Recovering(recovery) = &mut self.participation else {
+    fn record_recovery_target(&mut self) {
+        let Participation::Recovering(recovery) = &mut self.startup else {
             return;
         };
-        let lacking = recovery.promised().accepted;
-        if self.rules.notes_recovery(recovery.noted == Some(lacking)) {
-            recovery.noted = Some(lacking);
+        let lacking = recovery.max_lost_promise().accepted;
+        if self.rules.notes_recovery(recovery.recorded_target == Some(lacking)) {
+            recovery.recorded_target = Some(lacking);
             self.writes.stage(LogOperation::Recover(Some(lacking)));
         }
     }
 
     /// Forfeits the vote in `term`, which may have been cast and lost. Recording a vote for this node itself prevents a
     /// second vote.
-    fn spend(&mut self, term: Term) {
+    fn forfeit_vote(&mut self, term: Term) {
         if term > self.vote.term {
-            self.follow(term, None);
+            self.become_follower(term, None);
         }
         let record = self.rules.spent(self.vote, term, self.slot);
         if record != self.vote {
@@ -133,17 +137,17 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// - All other voters have responded, the lost blocks are durable again, and this node does not form a quorum with
     ///   the peers that have a more up-to-date log or are not active. Having committed up to a block's height is as
     ///   good as having the block: if it is not in the committed chain, it was never committed.
-    pub(super) fn try_leave_recovery(&mut self) {
-        let Participation::Recovering(recovery) = &self.participation else {
+    pub(super) fn try_finish_recovery(&mut self) {
+        let Participation::Recovering(recovery) = &self.startup else {
             return;
         };
-        let (own, heard) = (self.slot, &recovery.heard);
+        let (own, heard) = (self.slot, &recovery.responses);
         let members = self.membership.configuration();
-        let forgotten = || recovery.forgotten.values().map(|promise| promise.accepted);
+        let forgotten = || recovery.lost_promises.values().map(|promise| promise.accepted);
         let since = self.rules.quorum(members, &|slot| {
             let stand = heard
                 .get(&slot)
-                .filter(|stand| slot != own && self.rules.vouches(stand.takes_part));
+                .filter(|stand| slot != own && self.rules.vouches(stand.is_active));
             stand.is_some_and(|stand| self.commit.term > stand.term)
         });
         let exact = self.rules.remembers_all();
@@ -161,15 +165,15 @@ impl<B: Block, R: Rules> Raft<B, R> {
             slot == own
                 || heard
                     .get(&slot)
-                    .is_some_and(|stand| !self.rules.vouches(stand.takes_part) || better(&stand.tip))
+                    .is_some_and(|stand| !self.rules.vouches(stand.is_active) || better(&stand.tip))
         });
         let mut others = self.membership.other_voters(own).into_iter();
         let all = others.all(|peer| heard.contains_key(&peer));
         if self.rules.ends_recovery(later, all, held && (exact || !behind)) {
-            self.start = self.start.max(recovery.promised().start.saturating_add(1));
+            self.start = self.start.max(recovery.max_lost_promise().start.saturating_add(1));
             self.writes.stage(LogOperation::Recover(None));
-            self.sign_no_more_in_this_term();
-            self.claim(true);
+            self.stop_signing_in_term();
+            self.record_start(true);
         }
     }
 }

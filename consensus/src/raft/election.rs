@@ -20,7 +20,7 @@ use crate::output::{Class, Output, RoleChange};
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Sets a new random election deadline, unless `redraw` asks for no reset.
-    pub(super) fn draw_deadline(&mut self, redraw: Redraw, entropy: &mut dyn Entropy) {
+    pub(super) fn reset_election_timer(&mut self, redraw: Redraw, entropy: &mut dyn Entropy) {
         let Settings {
             election_min_ms,
             election_max_ms,
@@ -28,49 +28,49 @@ impl<B: Block, R: Rules> Raft<B, R> {
             ..
         } = self.settings;
         let (least, spread) = match redraw {
-            Redraw::No => return,
-            Redraw::Fully => (election_min_ms, election_max_ms.saturating_sub(election_min_ms)),
-            Redraw::Soon => (heartbeat_ms, election_min_ms),
-            Redraw::Late => (election_max_ms.saturating_mul(3), election_max_ms),
+            Redraw::Keep => return,
+            Redraw::Normal => (election_min_ms, election_max_ms.saturating_sub(election_min_ms)),
+            Redraw::Short => (heartbeat_ms, election_min_ms),
+            Redraw::Long => (election_max_ms.saturating_mul(3), election_max_ms),
         };
         let drawn = entropy.below(spread.saturating_add(1));
-        self.deadline = self.now.plus(self.rules.election_wait(least, drawn));
+        self.election_deadline = self.now.plus(self.rules.election_wait(least, drawn));
     }
 
     /// Whether this node may campaign. It cannot in `Term::MAX`, which has no successor.
-    pub(super) fn is_electable(&self) -> bool {
+    pub(super) fn can_campaign(&self) -> bool {
         let (members, own) = (&self.membership, self.slot);
         self.may_campaign
             && self.rules.takes_blocks(self.may_append)
-            && self.takes_part()
-            && self.rules.stands(members.votes(own), members.may_still_vote(own))
+            && self.is_active()
+            && self.rules.stands(members.is_voter(own), members.may_still_vote(own))
             && self.vote.term < Term::MAX
     }
 
     /// Abandons a running campaign if the disk is full or the host forbids campaigning. Otherwise the node could win
     /// and then be unable to propose its opening block.
-    pub(super) fn keep_standing(&mut self) {
-        let stands = matches!(self.stage, Stage::PreCandidate(_) | Stage::Candidate(_));
-        if stands && !self.is_electable() {
-            self.follow(self.vote.term, None);
+    pub(super) fn abort_campaign_if_ineligible(&mut self) {
+        let stands = matches!(self.role_state, Stage::PreCandidate(_) | Stage::Candidate(_));
+        if stands && !self.can_campaign() {
+            self.become_follower(self.vote.term, None);
         }
     }
 
     /// Starts a pre-vote after the election timeout has expired (Raft thesis, section 9.6).
-    pub(super) fn ask_for_pre_votes(&mut self) {
-        self.redraw = Redraw::Fully;
-        if !self.is_electable() {
+    pub(super) fn start_pre_vote(&mut self) {
+        self.timer_reset = Redraw::Normal;
+        if !self.can_campaign() {
             return;
         }
-        if self.leader.is_some() || matches!(self.stage, Stage::Candidate(_)) {
-            self.follow(self.vote.term, None);
+        if self.leader.is_some() || matches!(self.role_state, Stage::Candidate(_)) {
+            self.become_follower(self.vote.term, None);
         }
         if !self.rules.asks_before_standing() {
             return self.campaign(false);
         }
         let tally = self.new_tally(self.vote.term.next());
-        let request = request(&tally, self.membership.height(), false);
-        self.stage = Stage::PreCandidate(tally);
+        let request = vote_request(&tally, self.membership.height(), false);
+        self.role_state = Stage::PreCandidate(tally);
         for peer in self.membership.other_voters(self.slot) {
             self.send(peer, Class::Control, Message::PreVote(request.clone()));
         }
@@ -91,40 +91,42 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Starts an election for the next term. `transfer` is true if the leader requested it.
     pub(super) fn campaign(&mut self, transfer: bool) {
-        if !self.is_electable() {
+        if !self.can_campaign() {
             return;
         }
         let term = self.vote.term.next();
         let record = self.rules.candidacy(term, self.slot);
         self.set_vote(record);
         let tally = self.new_tally(term);
-        let request = request(&tally, self.membership.height(), transfer);
-        self.stage = Stage::Candidate(tally);
+        let request = vote_request(&tally, self.membership.height(), transfer);
+        self.role_state = Stage::Candidate(tally);
         self.leader = None;
-        self.redraw = Redraw::Fully;
+        self.timer_reset = Redraw::Normal;
         self.effects.push(Output::Role(RoleChange::Candidate { term }));
         for peer in self.membership.other_voters(self.slot) {
             self.send(peer, Class::Control, Message::RequestVote(request.clone()));
         }
-        self.own_vote_is_durable();
+        self.count_own_vote();
     }
 
     /// Handles a pre-vote response. A grant for an earlier term or round is ignored (V-9).
-    pub(super) fn pre_vote_answer(&mut self, from: Slot, answer: &VoteAnswer) {
+    pub(super) fn on_pre_vote_response(&mut self, from: Slot, answer: &VoteAnswer) {
         if !answer.granted {
-            return self.refused(answer);
+            return self.on_vote_rejected(answer);
         }
-        let Stage::PreCandidate(tally) = &self.stage else {
+        let Stage::PreCandidate(tally) = &self.role_state else {
             return;
         };
-        let fits = self.rules.answers_candidacy(answered(answer), asked(tally));
+        let fits = self
+            .rules
+            .answers_candidacy(campaign_of_response(answer), campaign_of_tally(tally));
         if fits {
             self.count_pre_votes(Some(from));
         }
     }
 
     fn count_pre_votes(&mut self, from: Option<Slot>) {
-        let Stage::PreCandidate(tally) = &mut self.stage else {
+        let Stage::PreCandidate(tally) = &mut self.role_state else {
             return;
         };
         tally.granted.extend(from);
@@ -138,15 +140,17 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Handles a response to this node's vote request.
-    pub(super) fn vote_answer(&mut self, from: Slot, answer: VoteAnswer) {
+    pub(super) fn on_vote_response(&mut self, from: Slot, answer: VoteAnswer) {
         if !answer.granted {
-            return self.refused(&answer);
+            return self.on_vote_rejected(&answer);
         }
-        self.remember_vote(from, answer.term);
-        let Stage::Candidate(tally) = &mut self.stage else {
+        self.record_peer_vote(from, answer.term);
+        let Stage::Candidate(tally) = &mut self.role_state else {
             return;
         };
-        let fits = self.rules.answers_candidacy(answered(&answer), asked(tally));
+        let fits = self
+            .rules
+            .answers_candidacy(campaign_of_response(&answer), campaign_of_tally(tally));
         if !fits {
             return;
         }
@@ -158,25 +162,25 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Adopts a higher term from a rejected vote or pre-vote. Otherwise a node with a stale term might never learn the
     /// current one (V-7).
-    fn refused(&mut self, answer: &VoteAnswer) {
+    fn on_vote_rejected(&mut self, answer: &VoteAnswer) {
         if self.rules.heeds_later_term(answer.term, self.vote.term) {
-            self.follow(answer.term, None);
+            self.become_follower(answer.term, None);
         }
     }
 
     /// Counts the candidate's own vote if it is durable (P1).
-    pub(super) fn own_vote_is_durable(&mut self) {
-        if !self.rules.own_vote_counts(self.writes.vote_is_durable()) {
+    pub(super) fn count_own_vote(&mut self) {
+        if !self.rules.own_vote_counts(self.writes.is_vote_durable()) {
             return;
         }
-        if let Stage::Candidate(tally) = &mut self.stage {
+        if let Stage::Candidate(tally) = &mut self.role_state {
             tally.granted.insert(self.slot);
             self.count_votes();
         }
     }
 
     fn count_votes(&mut self) {
-        let Stage::Candidate(tally) = &mut self.stage else {
+        let Stage::Candidate(tally) = &mut self.role_state else {
             return;
         };
         let granted = &tally.granted;
@@ -188,7 +192,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
         let votes = std::mem::take(&mut tally.votes).into_iter().collect();
         let leadership = Leadership::new(self.now, self.settings.heartbeat_ms);
-        self.stage = Stage::Leader(leadership);
+        self.role_state = Stage::Leader(leadership);
         self.leader = Some(self.slot);
         self.effects.push(Output::Role(RoleChange::Leader {
             term: self.vote.term,
@@ -198,7 +202,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 }
 
-fn request(tally: &Tally, membership: Height, transfer: bool) -> VoteRequest {
+fn vote_request(tally: &Tally, membership: Height, transfer: bool) -> VoteRequest {
     VoteRequest {
         term: tally.term,
         round: tally.round,
@@ -209,11 +213,11 @@ fn request(tally: &Tally, membership: Height, transfer: bool) -> VoteRequest {
 }
 
 /// The campaign that a response refers to: its term, its round and the candidate's last block.
-fn answered(answer: &VoteAnswer) -> (Term, u64, BlockId) {
+fn campaign_of_response(answer: &VoteAnswer) -> (Term, u64, BlockId) {
     (answer.term, answer.round, answer.last)
 }
 
 /// The term, round and last block that identify the current campaign.
-fn asked(tally: &Tally) -> (Term, u64, BlockId) {
+fn campaign_of_tally(tally: &Tally) -> (Term, u64, BlockId) {
     (tally.term, tally.round, tally.last)
 }

@@ -19,82 +19,82 @@ use crate::output::Class;
 enum Fit {
     /// The consistency check passed. `first_difference` is the first height at which the local block differs or is
     /// missing.
-    Joins { first_difference: Option<Height> },
+    Matches { first_difference: Option<Height> },
     /// The local log does not contain the message's `previous` block.
-    Parted,
+    Mismatch,
     /// This block conflicts with a committed block, or with a block of the same height and term. A correct leader never
     /// sends one.
-    Contradicts(BlockId),
+    Conflicts(BlockId),
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Handles an `Append`, which may be a heartbeat.
-    pub(super) fn receive_append(&mut self, from: Slot, append: &Append<B>) {
+    pub(super) fn on_append(&mut self, from: Slot, append: &Append<B>) {
         if !self.rules.is_current(append.term, self.vote.term) {
-            return self.reject(from, append, self.log.tip());
+            return self.send_rejection(from, append, self.log.tip());
         }
         let last = append.blocks.last().map_or(append.previous, Block::id);
-        let ordered = last.term <= append.term && log::chained(append.previous, &append.blocks);
-        if !ordered || self.is_distrusted(from, append.term) || !self.accepts_leader(from, append) {
+        let ordered = last.term <= append.term && log::is_chain(append.previous, &append.blocks);
+        if !ordered || self.is_distrusted(from, append.term) || !self.try_follow_sender(from, append) {
             return;
         }
-        match self.fit(append) {
-            Fit::Parted => self.reject(from, append, self.log.tip()),
-            Fit::Contradicts(shown) => {
-                self.contradiction(from, shown);
-                self.distrust(from);
+        match self.match_log(append) {
+            Fit::Mismatch => self.send_rejection(from, append, self.log.tip()),
+            Fit::Conflicts(shown) => {
+                self.detect_conflict(from, shown);
+                self.distrust_leader(from);
             }
-            Fit::Joins { first_difference } => {
+            Fit::Matches { first_difference } => {
                 let last = match first_difference {
                     Some(first) if !self.rules.takes_blocks(self.may_append) => {
-                        let last = self.before(first, append);
+                        let last = self.last_stored_block(first, append);
                         if last == append.previous {
                             // No block of the message is stored. Reject it, because an acknowledgement would make the
                             // leader send more blocks.
-                            self.take_commit(append, last);
-                            return self.refuse_what_fits(from, append, last);
+                            self.advance_follower_commit(append, last);
+                            return self.reject_matching_append(from, append, last);
                         }
                         last
                     }
                     _ => {
-                        self.take_blocks(append, first_difference);
+                        self.store_blocks(append, first_difference);
                         last
                     }
                 };
                 // Sign first: advancing the commit height may discard the configuration in effect at that block.
-                self.sign(append.sign_at);
-                self.take_commit(append, last);
-                self.accept(from, append, last);
+                self.sign_block(append.sign_at);
+                self.advance_follower_commit(append, last);
+                self.send_ack(from, append, last);
             }
         }
     }
 
     /// Follows the sender if its term allows it, and returns whether it did. A second leader in one term is ignored.
-    fn accepts_leader(&mut self, from: Slot, append: &Append<B>) -> bool {
+    fn try_follow_sender(&mut self, from: Slot, append: &Append<B>) -> bool {
         let newer = append.term > self.vote.term;
         let other_leader = self.leader.is_some_and(|leader| leader != from);
-        if !newer && (other_leader || matches!(self.stage, Stage::Leader(_))) {
+        if !newer && (other_leader || matches!(self.role_state, Stage::Leader(_))) {
             return false;
         }
-        if newer || self.leader.is_none() || !matches!(self.stage, Stage::Follower) {
+        if newer || self.leader.is_none() || !matches!(self.role_state, Stage::Follower) {
             // V-3: in the same term the vote record stays as it is.
-            self.follow(append.term, Some(from));
+            self.become_follower(append.term, Some(from));
         }
         self.leader_heard = self.now;
-        self.redraw = Redraw::Fully;
+        self.timer_reset = Redraw::Normal;
         true
     }
 
-    fn fit(&self, append: &Append<B>) -> Fit {
+    fn match_log(&self, append: &Append<B>) -> Fit {
         let previous = append.previous;
         let base = self.log.base();
         if previous.height >= base.height {
             match self.log.id(previous.height) {
                 Some(held) if self.rules.same_block(held, previous) => {}
                 Some(held) if self.rules.contradicts(held, previous, self.commit.height) => {
-                    return Fit::Contradicts(previous);
+                    return Fit::Conflicts(previous);
                 }
-                _ => return Fit::Parted,
+                _ => return Fit::Mismatch,
             }
         }
         // Blocks below the base are committed, so they are not compared. A matching base implies that they match.
@@ -107,19 +107,19 @@ impl<B: Block, R: Rules> Raft<B, R> {
             match self.log.id(id.height) {
                 Some(held) if self.rules.same_block(held, id) => {}
                 Some(held) if self.rules.contradicts(held, id, self.commit.height) => {
-                    return Fit::Contradicts(id);
+                    return Fit::Conflicts(id);
                 }
                 _ => {
-                    return Fit::Joins {
+                    return Fit::Matches {
                         first_difference: Some(id.height),
                     };
                 }
             }
         }
-        Fit::Joins { first_difference: None }
+        Fit::Matches { first_difference: None }
     }
 
-    fn take_blocks(&mut self, append: &Append<B>, first_difference: Option<Height>) {
+    fn store_blocks(&mut self, append: &Append<B>, first_difference: Option<Height>) {
         let Some(from) = self.rules.cut(first_difference, append.previous.height) else {
             return;
         };
@@ -130,7 +130,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             .cloned()
             .collect();
         if from <= self.log.tip().height {
-            self.cut(from);
+            self.truncate(from);
         }
         if !blocks.is_empty() {
             self.append(blocks);
@@ -139,14 +139,14 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// The last block of the message that is already in the log, if a full disk prevents storing those from `from` on
     /// (D-8).
-    fn before(&self, from: Height, append: &Append<B>) -> BlockId {
+    fn last_stored_block(&self, from: Height, append: &Append<B>) -> BlockId {
         let below = from.previous().filter(|below| *below > append.previous.height);
         below.and_then(|height| self.log.id(height)).unwrap_or(append.previous)
     }
 
     /// Advances the commit height. If the log contains the leader's committed block, by hash, commits up to it.
     /// Otherwise commits no further than `last`, the end of the message.
-    fn take_commit(&mut self, append: &Append<B>, last: BlockId) {
+    fn advance_follower_commit(&mut self, append: &Append<B>, last: BlockId) {
         if append.commit.height > self.commit.height && self.log.id(append.commit.height) == Some(append.commit) {
             return self.commit_to(append.commit);
         }
@@ -158,10 +158,10 @@ impl<B: Block, R: Rules> Raft<B, R> {
         }
     }
 
-    fn accept(&mut self, to: Slot, append: &Append<B>, last: BlockId) {
-        if !self.takes_part() {
+    fn send_ack(&mut self, to: Slot, append: &Append<B>, last: BlockId) {
+        if !self.is_active() {
             // D-10: a recovering node acknowledges nothing.
-            return self.refuse_what_fits(to, append, last);
+            return self.reject_matching_append(to, append, last);
         }
         // Below the base only terms are in memory, not hashes. Do not acknowledge a block whose term differs.
         if last.height < self.log.base().height && self.log.term(last.height) != Some(last.term) {
@@ -179,16 +179,16 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Rejects a message that passed the consistency check, and tells the leader where to continue: after `last` or
     /// after the local commit height, whichever is higher. Every leader has the committed blocks.
-    fn refuse_what_fits(&mut self, to: Slot, append: &Append<B>, last: BlockId) {
+    fn reject_matching_append(&mut self, to: Slot, append: &Append<B>, last: BlockId) {
         let fits = std::cmp::max_by_key(last, self.commit, |id| id.height);
         let shown = self.rules.shows(fits, self.log.tip());
-        self.reject(to, append, shown);
+        self.send_rejection(to, append, shown);
     }
 
-    fn reject(&mut self, to: Slot, append: &Append<B>, tip: BlockId) {
+    fn send_rejection(&mut self, to: Slot, append: &Append<B>, tip: BlockId) {
         let at = append.previous.height.min(tip.height);
-        let (conflict_term, conflict_first) = self.log.run(at).unwrap_or((tip.term, tip.height));
-        let echoes = self.rules.echoes(append.term, self.vote.term, self.takes_part());
+        let (conflict_term, conflict_first) = self.log.term_start(at).unwrap_or((tip.term, tip.height));
+        let echoes = self.rules.echoes(append.term, self.vote.term, self.is_active());
         let rejected = Rejected {
             term: self.vote.term,
             previous: append.previous.height,

@@ -37,13 +37,13 @@ impl<B: Block> Log<B> {
             terms: Vec::new(),
         };
         for (term, first) in terms.iter().filter(|(_, first)| *first <= base.height) {
-            log.note_term(*term, *first);
+            log.record_term(*term, *first);
         }
-        log.note_term(base.term, base.height);
+        log.record_term(base.term, base.height);
         log
     }
 
-    fn note_term(&mut self, term: Term, first: Height) {
+    fn record_term(&mut self, term: Term, first: Height) {
         if self.terms.last().is_none_or(|(last, _)| *last < term) {
             self.terms.push((term, first));
         }
@@ -80,11 +80,11 @@ impl<B: Block> Log<B> {
 
     /// The term at `height`, anywhere in the chain.
     pub(crate) fn term(&self, height: Height) -> Option<Term> {
-        self.run(height).map(|(term, _)| term)
+        self.term_start(height).map(|(term, _)| term)
     }
 
     /// The term at `height`, and the first height of that term.
-    pub(crate) fn run(&self, height: Height) -> Option<(Term, Height)> {
+    pub(crate) fn term_start(&self, height: Height) -> Option<(Term, Height)> {
         if height > self.tip().height {
             return None;
         }
@@ -93,7 +93,7 @@ impl<B: Block> Log<B> {
     }
 
     /// The last height at or below `limit` whose term is at most `term`.
-    pub(crate) fn last_at_most(&self, term: Term, limit: Height) -> Height {
+    pub(crate) fn last_height_up_to_term(&self, term: Term, limit: Height) -> Height {
         let limit = limit.min(self.tip().height);
         let after = self.terms.partition_point(|(each, _)| *each <= term);
         match self.terms.get(after) {
@@ -111,8 +111,8 @@ impl<B: Block> Log<B> {
     }
 
     /// Whether `block` is a valid child of the tip.
-    pub(crate) fn fits(&self, block: &B) -> bool {
-        follows(self.tip(), block)
+    pub(crate) fn can_append(&self, block: &B) -> bool {
+        is_child_of(self.tip(), block)
     }
 
     /// Appends `block`, which must be a child of the tip.
@@ -120,7 +120,7 @@ impl<B: Block> Log<B> {
         let id = block.id();
         let before = self.entries.back().map_or(0, |entry| entry.bytes_to_here);
         let bytes_to_here = before.saturating_add(block.size());
-        self.note_term(id.term, id.height);
+        self.record_term(id.term, id.height);
         self.entries.push_back(Entry {
             block,
             id,
@@ -179,7 +179,7 @@ impl<B: Block> Log<B> {
 }
 
 /// Whether `block` is a valid child of `parent`: it has the next height, the parent's hash and no lower term.
-pub(crate) fn follows<B: Block>(parent: BlockId, block: &B) -> bool {
+pub(crate) fn is_child_of<B: Block>(parent: BlockId, block: &B) -> bool {
     let id = block.id();
     parent.height < id.height
         && parent.height.next() == id.height
@@ -188,10 +188,10 @@ pub(crate) fn follows<B: Block>(parent: BlockId, block: &B) -> bool {
 }
 
 /// Whether `blocks` form a chain that starts with a child of `parent`.
-pub(crate) fn chained<B: Block>(parent: BlockId, blocks: &[B]) -> bool {
+pub(crate) fn is_chain<B: Block>(parent: BlockId, blocks: &[B]) -> bool {
     let mut last = parent;
     blocks.iter().all(|block| {
-        let fits = follows(last, block);
+        let fits = is_child_of(last, block);
         last = block.id();
         fits
     })
@@ -214,14 +214,14 @@ mod tests {
     #[test]
     fn knows_where_each_term_begins_also_after_a_cut_and_below_memory() {
         let mut log = log(&[1, 1, 2, 2, 4]);
-        assert_eq!(log.run(Height(4)), Some((Term(2), Height(3))));
-        assert_eq!(log.run(Height(6)), None);
-        assert_eq!(log.last_at_most(Term(3), Height(5)), Height(4));
-        assert_eq!(log.last_at_most(Term(0), Height(5)), Height(0));
-        assert_eq!(log.last_at_most(Term(9), Height(9)), Height(5));
+        assert_eq!(log.term_start(Height(4)), Some((Term(2), Height(3))));
+        assert_eq!(log.term_start(Height(6)), None);
+        assert_eq!(log.last_height_up_to_term(Term(3), Height(5)), Height(4));
+        assert_eq!(log.last_height_up_to_term(Term(0), Height(5)), Height(0));
+        assert_eq!(log.last_height_up_to_term(Term(9), Height(9)), Height(5));
         log.truncate(Height(4));
         assert_eq!(log.tip().height, Height(3));
-        assert_eq!(log.run(Height(3)), Some((Term(2), Height(3))));
+        assert_eq!(log.term_start(Height(3)), Some((Term(2), Height(3))));
         log.trim(Height(2), 0);
         assert_eq!((log.base().height, log.tip().height), (Height(2), Height(3)));
         assert_eq!(log.term(Height(1)), Some(Term(1)));

@@ -20,8 +20,8 @@ use crate::engine::Change;
 /// The last committed configuration and the uncommitted ones after it.
 #[derive(Clone, Debug)]
 pub(crate) struct Membership {
-    first: (Height, Configuration),
-    later: Vec<(Height, Configuration)>,
+    committed: (Height, Configuration),
+    uncommitted: Vec<(Height, Configuration)>,
     /// The height of the committed block that removed this node.
     retired: Option<Height>,
 }
@@ -29,34 +29,34 @@ pub(crate) struct Membership {
 impl Membership {
     pub(crate) fn new((height, configuration): (Height, Configuration), retired: Option<Height>) -> Self {
         Self {
-            first: (height, configuration),
-            later: Vec::new(),
+            committed: (height, configuration),
+            uncommitted: Vec::new(),
             retired,
         }
     }
 
     /// Applies the configuration in a newly appended block, if it has one.
-    pub(crate) fn appended<B: Block>(&mut self, block: &B) {
+    pub(crate) fn on_append<B: Block>(&mut self, block: &B) {
         if let Some(configuration) = block.configuration() {
-            self.later.push((block.id().height, configuration));
+            self.uncommitted.push((block.id().height, configuration));
         }
     }
 
     /// Reverts the configurations of the truncated blocks, at `from` and above.
-    pub(crate) fn truncated(&mut self, from: Height) {
-        self.later.retain(|(height, _)| *height < from);
+    pub(crate) fn on_truncate(&mut self, from: Height) {
+        self.uncommitted.retain(|(height, _)| *height < from);
     }
 
     /// Marks the configurations at or below `height` as committed. `own` is this node's slot.
-    pub(crate) fn settled(&mut self, height: Height, own: Slot) {
-        while self.later.first().is_some_and(|(first, _)| *first <= height) {
-            let next = self.later.remove(0);
-            if next.1.names(own) {
+    pub(crate) fn on_commit(&mut self, height: Height, own: Slot) {
+        while self.uncommitted.first().is_some_and(|(first, _)| *first <= height) {
+            let next = self.uncommitted.remove(0);
+            if next.1.contains(own) {
                 self.retired = None;
-            } else if self.first.1.names(own) {
+            } else if self.committed.1.contains(own) {
                 self.retired = Some(next.0);
             }
-            self.first = next;
+            self.committed = next;
         }
     }
 
@@ -66,18 +66,18 @@ impl Membership {
     }
 
     /// Whether the configuration in effect is committed.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.later.is_empty()
+    pub(crate) fn is_committed(&self) -> bool {
+        self.uncommitted.is_empty()
     }
 
     fn last(&self) -> &(Height, Configuration) {
-        self.later.last().unwrap_or(&self.first)
+        self.uncommitted.last().unwrap_or(&self.committed)
     }
 
     /// The configuration in effect at `height` with the height of its block, or `None` if it precedes the last
     /// committed one.
     pub(crate) fn at(&self, height: Height) -> Option<&(Height, Configuration)> {
-        let all = self.later.iter().rev().chain([&self.first]);
+        let all = self.uncommitted.iter().rev().chain([&self.committed]);
         all.into_iter().find(|(from, _)| *from <= height)
     }
 
@@ -92,14 +92,14 @@ impl Membership {
     }
 
     /// Whether `slot` is a voter in the configuration in effect.
-    pub(crate) fn votes(&self, slot: Slot) -> bool {
-        self.configuration().votes(slot)
+    pub(crate) fn is_voter(&self, slot: Slot) -> bool {
+        self.configuration().is_voter(slot)
     }
 
     /// Whether `slot` is a voter in the last committed configuration or in a later one.
     pub(crate) fn may_still_vote(&self, slot: Slot) -> bool {
-        let mut all = self.later.iter().chain([&self.first]);
-        all.any(|(_, configuration)| configuration.votes(slot))
+        let mut all = self.uncommitted.iter().chain([&self.committed]);
+        all.any(|(_, configuration)| configuration.is_voter(slot))
     }
 
     /// All incoming and outgoing voters except `own`.
@@ -126,9 +126,9 @@ impl Membership {
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// The kind of membership block that this leader may propose now.
-    pub(super) fn change(&self) -> Change {
+    pub(super) fn allowed_change(&self) -> Change {
         let joint = self.membership.configuration().is_joint();
-        let settled = self.membership.is_settled();
+        let settled = self.membership.is_committed();
         let pending = joint || !settled;
         if self.rules.ends_change(joint, settled) {
             Change::Final
@@ -140,7 +140,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Whether `next` is a valid next configuration for the given kind of change.
-    pub(super) fn admits(&self, change: Change, next: &Configuration) -> bool {
+    pub(super) fn is_valid_change(&self, change: Change, next: &Configuration) -> bool {
         let now = self.membership.configuration();
         match change {
             Change::None => false,

@@ -18,57 +18,57 @@ use crate::message::{Accepted, Hello, Promise};
 pub(super) struct Memory {
     promises: BTreeMap<Slot, Promise>,
     /// The nonce in each peer's latest `Hello`, which identifies its process.
-    processes: BTreeMap<Slot, u64>,
+    nonces: BTreeMap<Slot, u64>,
 }
 
 impl Memory {
     pub(super) fn new(promises: BTreeMap<Slot, Promise>) -> Self {
         Self {
             promises,
-            processes: BTreeMap::new(),
+            nonces: BTreeMap::new(),
         }
     }
 
-    pub(super) fn of(&self, peer: Slot) -> Promise {
+    pub(super) fn get(&self, peer: Slot) -> Promise {
         self.promises.get(&peer).copied().unwrap_or_default()
     }
 
     /// Records the peer's nonce, and returns whether it differs from the previous one, as it does after a restart.
-    pub(super) fn is_new(&mut self, peer: Slot, nonce: u64) -> bool {
-        self.processes.insert(peer, nonce) != Some(nonce)
+    pub(super) fn record_nonce(&mut self, peer: Slot, nonce: u64) -> bool {
+        self.nonces.insert(peer, nonce) != Some(nonce)
     }
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
-    fn remember(&mut self, peer: Slot, promise: Promise) {
-        self.memory.promises.insert(peer, promise);
-        self.writes.ride_promise(peer, promise, self.now);
+    fn record_promise(&mut self, peer: Slot, promise: Promise) {
+        self.peer_promises.promises.insert(peer, promise);
+        self.writes.piggyback_promise(peer, promise, self.now);
     }
 
     /// Records the start number that a peer has announced.
-    pub(super) fn remember_start(&mut self, peer: Slot, hello: &Hello) {
-        let known = self.memory.of(peer);
+    pub(super) fn record_peer_start(&mut self, peer: Slot, hello: &Hello) {
+        let known = self.peer_promises.get(peer);
         if hello.start > known.start {
             let start = hello.start;
-            self.remember(peer, Promise { start, ..known });
+            self.record_promise(peer, Promise { start, ..known });
         }
     }
 
     /// Records that a peer requested or granted a vote in `term`.
-    pub(super) fn remember_vote(&mut self, peer: Slot, term: Term) {
-        let known = self.memory.of(peer);
+    pub(super) fn record_peer_vote(&mut self, peer: Slot, term: Term) {
+        let known = self.peer_promises.get(peer);
         if term > known.vote {
-            self.remember(peer, Promise { vote: term, ..known });
+            self.record_promise(peer, Promise { vote: term, ..known });
         }
     }
 
     /// Records a peer's acknowledgement, if this node is the leader of its term and has the block.
-    pub(super) fn remember_accepted(&mut self, peer: Slot, accepted: &Accepted) {
-        let leads = matches!(self.stage, Stage::Leader(_)) && accepted.term == self.vote.term;
+    pub(super) fn record_peer_ack(&mut self, peer: Slot, accepted: &Accepted) {
+        let leads = matches!(self.role_state, Stage::Leader(_)) && accepted.term == self.vote.term;
         if !leads || !self.log.contains(accepted.upto) {
             return;
         }
-        let known = self.memory.of(peer);
+        let known = self.peer_promises.get(peer);
         // If this log lacks the recorded block, the new one replaces it: a leader never probes below the last block
         // that both logs have.
         let further = !self.log.contains(known.accepted) || accepted.upto.height > known.accepted.height;
@@ -80,7 +80,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             ..known
         };
         if promise != known {
-            self.remember(peer, promise);
+            self.record_promise(peer, promise);
         }
     }
 }

@@ -18,9 +18,9 @@ use crate::output::{Halt, LogOperation, Output};
 #[derive(Clone, Debug)]
 pub(crate) struct Writes<B> {
     /// The last write requested.
-    asked: PersistSeq,
+    requested: PersistSeq,
     /// The last write reported as complete. Invariant: `completed <= requested`.
-    done: PersistSeq,
+    completed: PersistSeq,
     /// The write that holds the latest vote record.
     vote: PersistSeq,
     /// The last durable block. Invariant: it is in the current log.
@@ -32,22 +32,22 @@ pub(crate) struct Writes<B> {
     /// A commit hint to piggyback on the next write.
     hint: Option<Height>,
     promises: BTreeMap<Slot, Promise>,
-    riding_since: Option<Tick>,
+    piggybacked_since: Option<Tick>,
 }
 
 impl<B> Writes<B> {
     /// Creates a tracker for a log that was loaded from disk up to `durable`.
     pub(crate) fn new(durable: BlockId) -> Self {
         Self {
-            asked: PersistSeq(0),
-            done: PersistSeq(0),
+            requested: PersistSeq(0),
+            completed: PersistSeq(0),
             vote: PersistSeq(0),
             durable,
             appends: VecDeque::new(),
             staged: Vec::new(),
             hint: None,
             promises: BTreeMap::new(),
-            riding_since: None,
+            piggybacked_since: None,
         }
     }
 
@@ -56,14 +56,14 @@ impl<B> Writes<B> {
         self.durable
     }
 
-    fn next(&self) -> PersistSeq {
-        PersistSeq(self.asked.0.saturating_add(1))
+    fn next_seq(&self) -> PersistSeq {
+        PersistSeq(self.requested.0.saturating_add(1))
     }
 
     /// Stages a vote record, replacing any staged earlier in this step. Messages that depend on it wait for this write
     /// (P1).
     pub(crate) fn stage_vote(&mut self, operation: LogOperation<B>) {
-        self.vote = self.next();
+        self.vote = self.next_seq();
         self.staged.retain(|staged| !matches!(staged, LogOperation::SetVote(_)));
         self.staged.push(operation);
     }
@@ -72,17 +72,22 @@ impl<B> Writes<B> {
     /// it.
     pub(crate) fn stage(&mut self, operation: LogOperation<B>) -> PersistSeq {
         self.staged.push(operation);
-        self.next()
+        self.next_seq()
     }
 
     /// Whether a write is durable.
     pub(crate) fn is_done(&self, write: PersistSeq) -> bool {
-        write <= self.done
+        write <= self.completed
     }
 
     /// Stages a truncation from `from`, after which `below` is the tip. `proven` maps each durable or in-flight tip to
     /// the block that it still covers after the truncation.
-    pub(crate) fn stage_cut(&mut self, from: Height, below: BlockId, proven: &dyn Fn(BlockId, BlockId) -> BlockId) {
+    pub(crate) fn stage_truncate(
+        &mut self,
+        from: Height,
+        below: BlockId,
+        proven: &dyn Fn(BlockId, BlockId) -> BlockId,
+    ) {
         self.durable = proven(self.durable, below);
         for (_, tip) in &mut self.appends {
             *tip = proven(*tip, below);
@@ -92,20 +97,20 @@ impl<B> Writes<B> {
 
     /// Stages an append that ends with `tip`.
     pub(crate) fn stage_append(&mut self, blocks: Vec<B>, tip: BlockId) {
-        self.appends.push_back((self.next(), tip));
+        self.appends.push_back((self.next_seq(), tip));
         self.staged.push(LogOperation::Append(blocks));
     }
 
     /// Piggybacks a commit hint on the next write (P4).
-    pub(crate) fn ride_hint(&mut self, height: Height, now: Tick) {
+    pub(crate) fn piggyback_commit_hint(&mut self, height: Height, now: Tick) {
         self.hint = Some(height);
-        self.riding_since.get_or_insert(now);
+        self.piggybacked_since.get_or_insert(now);
     }
 
     /// Piggybacks a peer's promise on the next write.
-    pub(crate) fn ride_promise(&mut self, peer: Slot, promise: Promise, now: Tick) {
+    pub(crate) fn piggyback_promise(&mut self, peer: Slot, promise: Promise, now: Tick) {
         self.promises.insert(peer, promise);
-        self.riding_since.get_or_insert(now);
+        self.piggybacked_since.get_or_insert(now);
     }
 
     /// Ends the step and returns its write, if there is one.
@@ -113,14 +118,16 @@ impl<B> Writes<B> {
     /// Piggybacked records that have waited for `patience_ms` get a write of their own. That write is synced if it has
     /// peer promises, because on an idle network no other write may follow for days (D-10). Every synced write includes
     /// `watermark`, this node's own promise.
-    pub(crate) fn seal(
+    pub(crate) fn take_write(
         &mut self,
         rules: &impl Rules,
         now: Tick,
         patience_ms: u64,
         watermark: Option<Promise>,
     ) -> Option<Output<B>> {
-        let waited = self.riding_since.is_some_and(|since| now.since(since) >= patience_ms);
+        let waited = self
+            .piggybacked_since
+            .is_some_and(|since| now.since(since) >= patience_ms);
         if self.staged.is_empty() && !waited {
             return None;
         }
@@ -134,10 +141,10 @@ impl<B> Writes<B> {
                 .into_iter()
                 .map(|(peer, promise)| LogOperation::Remember { peer, promise }),
         );
-        self.riding_since = None;
-        self.asked = self.next();
+        self.piggybacked_since = None;
+        self.requested = self.next_seq();
         Some(Output::Persist {
-            seq: self.asked,
+            seq: self.requested,
             operations,
             sync,
         })
@@ -145,14 +152,14 @@ impl<B> Writes<B> {
 
     /// Marks all writes up to `seq` as complete. Fails if `seq` was already reported or never requested.
     pub(crate) fn complete(&mut self, seq: PersistSeq) -> Result<(), Halt> {
-        let expected = PersistSeq(self.done.0.saturating_add(1));
-        if seq < expected || seq > self.asked {
+        let expected = PersistSeq(self.completed.0.saturating_add(1));
+        if seq < expected || seq > self.requested {
             return Err(Halt::UnexpectedCompletion {
                 got: seq.0,
                 expected: expected.0,
             });
         }
-        self.done = seq;
+        self.completed = seq;
         while let Some((_, tip)) = self.appends.front().copied().filter(|(write, _)| *write <= seq) {
             if tip.height > self.durable.height {
                 self.durable = tip;
@@ -163,17 +170,17 @@ impl<B> Writes<B> {
     }
 
     /// Whether the latest vote record is durable.
-    pub(crate) fn vote_is_durable(&self) -> bool {
-        self.vote <= self.done
+    pub(crate) fn is_vote_durable(&self) -> bool {
+        self.vote <= self.completed
     }
 
     /// The pending write, if any, that a message depending on the term or vote must wait for (P1).
-    pub(crate) fn after_vote(&self) -> Option<PersistSeq> {
-        (!self.vote_is_durable()).then_some(self.vote)
+    pub(crate) fn pending_vote_write(&self) -> Option<PersistSeq> {
+        (!self.is_vote_durable()).then_some(self.vote)
     }
 
     /// The pending write, if any, that an acknowledgement of the block at `height` must wait for (P2).
-    pub(crate) fn after_block(&self, height: Height) -> Option<PersistSeq> {
+    pub(crate) fn pending_block_write(&self, height: Height) -> Option<PersistSeq> {
         if height <= self.durable.height {
             return None;
         }

@@ -25,28 +25,28 @@ pub(crate) struct Progress {
     /// The next height to send.
     pub(crate) next: Height,
     /// Whether the leader is probing or streaming.
-    pub(crate) flow: Flow,
+    pub(crate) mode: Flow,
     /// The last height and the size in bytes of each unacknowledged message.
     in_flight: VecDeque<(Height, u64)>,
     bytes_in_flight: u64,
     /// When `matched` last advanced or sending began. The retransmission timeout runs from here.
-    moved: Tick,
+    last_activity: Tick,
     /// When a probe last carried blocks. Cleared when a response shows progress, or that nothing was left to send.
-    probed: Option<Tick>,
+    last_probe: Option<Tick>,
     /// Since when the peer has been caught up.
     pub(crate) near_since: Option<Tick>,
     /// When `matched` last rose.
-    advanced: Tick,
+    last_advance: Tick,
     /// The first and the last time since `last_advance` at which the link was transmitting a backlog.
     busy: Option<(Tick, Tick)>,
     /// When the peer last responded in this term.
-    pub(crate) heard: Tick,
+    pub(crate) last_response: Tick,
     /// The highest read token that the peer has echoed.
     pub(crate) token: u64,
     /// The commit height last sent to the peer, limited to the blocks that the message covered.
-    pub(crate) told_commit: Height,
+    pub(crate) sent_commit: Height,
     /// The highest block whose commit the peer's clients are waiting for.
-    pub(crate) awaits: Height,
+    pub(crate) awaited_height: Height,
     /// The peer's latest execution report.
     pub(crate) executed: Report,
     /// The pending request to load blocks from the store for this peer.
@@ -71,18 +71,18 @@ impl Progress {
         Self {
             matched: None,
             next,
-            flow: Flow::Probe { sent: false },
+            mode: Flow::Probe { sent: false },
             in_flight: VecDeque::new(),
             bytes_in_flight: 0,
-            moved: now,
-            probed: None,
+            last_activity: now,
+            last_probe: None,
             near_since: None,
-            advanced: now,
+            last_advance: now,
             busy: None,
-            heard: now,
+            last_response: now,
             token: 0,
-            told_commit: Height::ZERO,
-            awaits: Height::ZERO,
+            sent_commit: Height::ZERO,
+            awaited_height: Height::ZERO,
             executed: Report::default(),
             fetch: None,
         }
@@ -94,32 +94,32 @@ impl Progress {
     }
 
     /// Whether the peer has everything up to `tip`, or has advanced or had a busy link within the last `patience_ms`.
-    pub(crate) fn gets_on(&self, tip: Height, now: Tick, patience_ms: u64) -> bool {
-        let progressed = self.busy.map_or(self.advanced, |(_, last)| last);
+    pub(crate) fn is_progressing(&self, tip: Height, now: Tick, patience_ms: u64) -> bool {
+        let progressed = self.busy.map_or(self.last_advance, |(_, last)| last);
         self.matched_height() >= tip || now.since(progressed) < patience_ms
     }
 
     /// Postpones the retransmission and stall timeouts because the link is still transmitting. A peer that rejects the
     /// blocks also keeps the link busy, so without an acknowledgement this lasts at most [`MAX_BUSY_STALLS`] times
     /// `stall_ms`.
-    pub(crate) fn link_is_busy(&mut self, now: Tick, stall_ms: u64) {
-        if self.flow == Flow::Stream && self.in_flight.is_empty() {
+    pub(crate) fn on_link_busy(&mut self, now: Tick, stall_ms: u64) {
+        if self.mode == Flow::Stream && self.in_flight.is_empty() {
             self.busy = None;
             return;
         }
         let first = self.busy.map_or(now, |(first, _)| first);
         if now.since(first) < stall_ms.saturating_mul(MAX_BUSY_STALLS) {
             self.busy = Some((first, now));
-            self.moved = now;
-            self.probed = self.probed.map(|_| now);
+            self.last_activity = now;
+            self.last_probe = self.last_probe.map(|_| now);
         }
     }
 
     /// Updates `near_since`. A peer is caught up if it responded within `patience_ms` and lags `tip` by at most `near`
     /// blocks.
-    pub(crate) fn look_how_near(&mut self, tip: Height, near: u64, now: Tick, patience_ms: u64) {
+    pub(crate) fn update_caught_up(&mut self, tip: Height, near: u64, now: Tick, patience_ms: u64) {
         let lacks = tip.since(self.matched_height());
-        let is_near = self.matched.is_some() && lacks <= near && now.since(self.heard) < patience_ms;
+        let is_near = self.matched.is_some() && lacks <= near && now.since(self.last_response) < patience_ms;
         self.near_since = self.near_since.or(Some(now)).filter(|_| is_near);
     }
 
@@ -134,8 +134,8 @@ impl Progress {
     }
 
     /// How many more bytes may be sent now, or `None` if nothing may be sent.
-    pub(crate) fn room(&self, window: u64) -> Option<u64> {
-        match self.flow {
+    pub(crate) fn available_window(&self, window: u64) -> Option<u64> {
+        match self.mode {
             Flow::Probe { sent } => (!sent).then_some(window),
             Flow::Stream if self.in_flight.is_empty() => Some(window),
             Flow::Stream => window.checked_sub(self.bytes_in_flight).filter(|room| *room > 0),
@@ -143,17 +143,17 @@ impl Progress {
     }
 
     /// Records that blocks up to `last` were sent.
-    pub(crate) fn sent(&mut self, last: Height, bytes: u64, now: Tick) {
-        match &mut self.flow {
+    pub(crate) fn on_sent(&mut self, last: Height, bytes: u64, now: Tick) {
+        match &mut self.mode {
             Flow::Probe { sent } => {
                 *sent = true;
                 if bytes > 0 {
-                    self.probed = Some(now);
+                    self.last_probe = Some(now);
                 }
             }
             Flow::Stream => {
                 if self.in_flight.is_empty() {
-                    self.moved = now;
+                    self.last_activity = now;
                 }
                 self.in_flight.push_back((last, bytes));
                 self.bytes_in_flight = self.bytes_in_flight.saturating_add(bytes);
@@ -168,21 +168,21 @@ impl Progress {
     /// If a probe's acknowledgement shows no progress and is below `owed`, the peer may be deferring the probe's blocks
     /// or may be out of disk space, so they are not resent for `patience_ms`. After that the whole window is resent,
     /// because the peer might skip the first message again if it were sent alone.
-    pub(crate) fn acknowledged(&mut self, upto: BlockId, owed: Height, now: Tick, patience_ms: u64) {
+    pub(crate) fn on_ack(&mut self, upto: BlockId, owed: Height, now: Tick, patience_ms: u64) {
         let further = self.matched.is_none_or(|matched| upto.height > matched.height);
-        let probes = matches!(self.flow, Flow::Probe { .. });
+        let probes = matches!(self.mode, Flow::Probe { .. });
         if probes && !further && self.matched_height() < owed {
-            if !self.probes_again(now, patience_ms) {
+            if !self.can_probe_again(now, patience_ms) {
                 return;
             }
-            self.probed = Some(now);
+            self.last_probe = Some(now);
         } else if probes || further {
-            self.has_news();
+            self.clear_probe_backoff();
         }
         if further {
             self.matched = Some(upto);
-            self.moved = now;
-            self.advanced = now;
+            self.last_activity = now;
+            self.last_advance = now;
             self.busy = None;
         }
         while let Some((_, bytes)) = self.in_flight.front().copied().filter(|(last, _)| *last <= upto.height) {
@@ -190,10 +190,10 @@ impl Progress {
             self.bytes_in_flight = self.bytes_in_flight.saturating_sub(bytes);
         }
         let after = self.matched_height().next();
-        match self.flow {
+        match self.mode {
             Flow::Probe { .. } => {
-                self.flow = Flow::Stream;
-                self.moved = now;
+                self.mode = Flow::Stream;
+                self.last_activity = now;
                 self.next = after;
             }
             Flow::Stream => self.next = self.next.max(after),
@@ -201,13 +201,13 @@ impl Progress {
     }
 
     /// Allows an immediate probe, because a response showed that the last one arrived or that nothing was left to send.
-    pub(crate) fn has_news(&mut self) {
-        self.probed = None;
+    pub(crate) fn clear_probe_backoff(&mut self) {
+        self.last_probe = None;
     }
 
     /// Returns to probing from `next`, after a rejection or a lost message.
-    pub(crate) fn probe(&mut self, next: Height) {
-        self.flow = Flow::Probe { sent: false };
+    pub(crate) fn become_probe(&mut self, next: Height) {
+        self.mode = Flow::Probe { sent: false };
         self.in_flight.clear();
         self.bytes_in_flight = 0;
         self.fetch = None;
@@ -216,13 +216,13 @@ impl Progress {
 
     /// Whether an unsuccessful probe may be resent with its blocks, which may have been lost or rejected for lack of
     /// disk space.
-    pub(crate) fn probes_again(&self, now: Tick, patience_ms: u64) -> bool {
-        self.probed.is_none_or(|probed| now.since(probed) >= patience_ms)
+    pub(crate) fn can_probe_again(&self, now: Tick, patience_ms: u64) -> bool {
+        self.last_probe.is_none_or(|probed| now.since(probed) >= patience_ms)
     }
 
     /// Whether the blocks in flight seem lost, because none was acknowledged for `patience_ms`.
     pub(crate) fn is_stuck(&self, now: Tick, patience_ms: u64) -> bool {
-        self.flow == Flow::Stream && !self.in_flight.is_empty() && now.since(self.moved) >= patience_ms
+        self.mode == Flow::Stream && !self.in_flight.is_empty() && now.since(self.last_activity) >= patience_ms
     }
 }
 
@@ -233,13 +233,17 @@ mod tests {
     #[test]
     fn a_busy_link_postpones_timeouts_for_a_minute_and_only_while_blocks_are_in_flight() {
         let mut peer = Progress::new(Height(1), Tick(0));
-        peer.flow = Flow::Stream;
+        peer.mode = Flow::Stream;
         // Hints go on for a moment after the last acknowledgement. They must not use up the minute.
-        peer.link_is_busy(Tick(0), 3_000);
-        peer.sent(Height(1), 1 << 20, Tick(100_000));
+        peer.on_link_busy(Tick(0), 3_000);
+        peer.on_sent(Height(1), 1 << 20, Tick(100_000));
         for (now, is_waited_for) in [(100_100, true), (160_000, true), (170_000, false)] {
-            peer.link_is_busy(Tick(now), 3_000);
-            assert_eq!(peer.gets_on(Height(1), Tick(now), 3_000), is_waited_for, "at {now}");
+            peer.on_link_busy(Tick(now), 3_000);
+            assert_eq!(
+                peer.is_progressing(Height(1), Tick(now), 3_000),
+                is_waited_for,
+                "at {now}"
+            );
             assert_eq!(peer.is_stuck(Tick(now), 300), !is_waited_for, "at {now}");
         }
     }

@@ -47,14 +47,14 @@ impl Reads {
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Queues a linearizable read, or fails it if this node is not the leader.
-    pub(super) fn read(&mut self, ticket: ReadTicket) {
-        match &mut self.stage {
+    pub(super) fn on_read(&mut self, ticket: ReadTicket) {
+        match &mut self.role_state {
             Stage::Leader(lead) => {
                 match lead.reads.rounds.back_mut() {
                     Some(round) if self.rules.joins_round() => round.tickets.push(ticket),
                     _ => lead.reads.waiting.push(ticket),
                 }
-                self.check_reads();
+                self.confirm_reads();
             }
             _ => self.effects.push(Output::ReadLost { ticket }),
         }
@@ -63,7 +63,9 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Begins a round for the waiting reads, if the leader has committed a block of its term. Called just before a
     /// broadcast, which carries the round's token.
     pub(super) fn begin_read_round(&mut self) {
-        let Stage::Leader(lead) = &mut self.stage else { return };
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         let early = !self.rules.reads_at(self.commit.term, self.vote.term);
         if early || lead.reads.waiting.is_empty() {
             return;
@@ -71,7 +73,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         // A read served by a follower waits until the follower knows that the read index is committed.
         let seen = self.commit.height;
         for peer in lead.progress.values_mut() {
-            peer.awaits = peer.awaits.max(seen);
+            peer.awaited_height = peer.awaited_height.max(seen);
         }
         lead.token = lead.token.saturating_add(1);
         lead.reads.rounds.push_back(Round {
@@ -84,8 +86,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Broadcasts a heartbeat for the waiting reads, unless a round is running or another broadcast is due soon. An
     /// uncommitted block leads to one: the next block, this check after its commit, or at the latest the next regular
     /// heartbeat. A leader that is a quorum by itself does not wait.
-    fn contact_for_reads(&mut self) {
-        let Stage::Leader(lead) = &self.stage else { return };
+    fn send_read_heartbeat(&mut self) {
+        let Stage::Leader(lead) = &self.role_state else { return };
         let own = self.slot;
         let alone = self.rules.quorum(self.membership.configuration(), &|slot| slot == own);
         let soon = self.log.tip().height > self.commit.height && !alone;
@@ -93,14 +95,16 @@ impl<B: Block, R: Rules> Raft<B, R> {
         if soon || early || lead.reads.waiting.is_empty() || !lead.reads.rounds.is_empty() {
             return;
         }
-        self.contact_all();
+        self.broadcast_heartbeat();
     }
 
     /// Releases the reads of all confirmed rounds, and starts a new round if one is needed.
-    pub(super) fn check_reads(&mut self) {
+    pub(super) fn confirm_reads(&mut self) {
         loop {
-            self.contact_for_reads();
-            let Stage::Leader(lead) = &mut self.stage else { return };
+            self.send_read_heartbeat();
+            let Stage::Leader(lead) = &mut self.role_state else {
+                return;
+            };
             let Some(round) = lead.reads.rounds.front() else { return };
             let (token, own, progress) = (round.token, self.slot, &lead.progress);
             let echoed = |slot| {

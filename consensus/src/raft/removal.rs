@@ -26,7 +26,7 @@ pub(super) struct Departure {
     leaving: BTreeSet<Slot>,
     /// The token of the first heartbeat that announced the commit. A peer knows of the commit once it echoes this or a
     /// later token while acknowledging the membership block.
-    told_from: Option<u64>,
+    announce_token: Option<u64>,
     /// The peers that know that the change is committed.
     informed: BTreeSet<Slot>,
 }
@@ -40,11 +40,13 @@ impl Departure {
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Updates the replication targets after the leader has appended a membership block.
-    pub(super) fn change_peers(&mut self) {
+    pub(super) fn on_membership_appended(&mut self) {
         let members = self.membership.peers(self.slot);
-        let Stage::Leader(lead) = &mut self.stage else { return };
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         let known = lead.progress.keys().copied();
-        lead.departure = Departure {
+        lead.removal = Departure {
             leaving: known.filter(|slot| !members.contains(slot)).collect(),
             ..Departure::default()
         };
@@ -52,36 +54,44 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// If a vote request comes from a node that is unaware of its removal, replicates to it so that it finds out.
-    pub(super) fn see_off(&mut self, from: Slot, request: &VoteRequest) {
-        let gone = request.membership <= self.membership.height() && !self.membership.configuration().names(from);
-        let Stage::Leader(lead) = &mut self.stage else { return };
-        if gone && lead.departure.leaving.insert(from) {
+    pub(super) fn notify_removed_candidate(&mut self, from: Slot, request: &VoteRequest) {
+        let gone = request.membership <= self.membership.height() && !self.membership.configuration().contains(from);
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
+        if gone && lead.removal.leaving.insert(from) {
             self.refresh_peers();
-            self.tell_who_leaves();
+            self.announce_removal();
             self.replicate(from);
         }
     }
 
     /// Starts a heartbeat round that announces the commit, once a change that removes a node is committed.
-    pub(super) fn tell_who_leaves(&mut self) {
-        let settled = self.membership.is_settled();
-        let leaves = !self.membership.votes(self.slot);
-        let Stage::Leader(lead) = &mut self.stage else { return };
-        let departure = &mut lead.departure;
-        if settled && departure.told_from.is_none() && (leaves || !departure.leaving.is_empty()) {
+    pub(super) fn announce_removal(&mut self) {
+        let settled = self.membership.is_committed();
+        let leaves = !self.membership.is_voter(self.slot);
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
+        let departure = &mut lead.removal;
+        if settled && departure.announce_token.is_none() && (leaves || !departure.leaving.is_empty()) {
             lead.token = lead.token.saturating_add(1);
-            departure.told_from = Some(lead.token);
-            self.contact_all();
+            departure.announce_token = Some(lead.token);
+            self.broadcast_heartbeat();
         }
     }
 
     /// Records whether an acknowledgement shows that its sender knows of the committed change. If so, and the sender
     /// was removed, stops replicating to it.
-    pub(super) fn knows_who_leaves(&mut self, from: Slot, accepted: &Accepted) {
+    pub(super) fn record_removal_ack(&mut self, from: Slot, accepted: &Accepted) {
         let block = self.membership.height();
-        let Stage::Leader(lead) = &mut self.stage else { return };
-        let departure = &mut lead.departure;
-        let told = departure.told_from.is_some_and(|first| accepted.read_token >= first);
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
+        let departure = &mut lead.removal;
+        let told = departure
+            .announce_token
+            .is_some_and(|first| accepted.read_token >= first);
         if told && accepted.upto.height >= block {
             departure.informed.insert(from);
             if departure.leaving.remove(&from) {
@@ -91,12 +101,16 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Stops replicating to removed nodes that have not responded within the stall timeout.
-    pub(super) fn forget_the_silent(&mut self) {
+    pub(super) fn drop_unresponsive_removed_peers(&mut self) {
         let (now, patience) = (self.now, self.settings.stall_ms);
-        let Stage::Leader(lead) = &mut self.stage else { return };
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         let progress = &mut lead.progress;
-        lead.departure.leaving.retain(|slot| {
-            let answers = progress.get(slot).is_some_and(|peer| now.since(peer.heard) < patience);
+        lead.removal.leaving.retain(|slot| {
+            let answers = progress
+                .get(slot)
+                .is_some_and(|peer| now.since(peer.last_response) < patience);
             if !answers {
                 progress.remove(slot);
             }
@@ -105,13 +119,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Transfers leadership and steps down if this leader is no longer a voter and can leave safely.
-    pub(super) fn try_leave(&mut self) {
+    pub(super) fn step_down_if_removed(&mut self) {
         let (tip, term) = (self.log.tip(), self.vote.term);
-        let Stage::Leader(lead) = &self.stage else { return };
-        if self.rules.proposes(self.membership.votes(self.slot)) {
+        let Stage::Leader(lead) = &self.role_state else { return };
+        if self.rules.proposes(self.membership.is_voter(self.slot)) {
             return;
         }
-        let informed = &lead.departure.informed;
+        let informed = &lead.removal.informed;
         let members = self.membership.configuration();
         let known = self.rules.quorum(members, &|slot| informed.contains(&slot));
         // A removed node can be elected because only it had the whole log. It cannot commit blocks of earlier terms, so
@@ -119,12 +133,12 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let inherited = tip.term < term;
         let holds_all = lead.progress.iter().filter(|(_, peer)| peer.matched == Some(tip));
         let best = holds_all
-            .filter(|(slot, _)| members.votes(**slot))
-            .max_by_key(|(_, peer)| peer.heard);
+            .filter(|(slot, _)| members.is_voter(**slot))
+            .max_by_key(|(_, peer)| peer.last_response);
         let target = best.map(|(slot, _)| *slot);
         if let Some(target) = target.filter(|_| inherited || self.rules.leaves(known)) {
             self.send(target, Class::Control, Message::TimeoutNow(TimeoutNow { term, target }));
-            self.follow(term, None);
+            self.become_follower(term, None);
         }
     }
 }

@@ -17,14 +17,14 @@ use crate::message::{Found, Message, Want};
 use crate::output::{Class, LogOperation, Output};
 
 /// The maximum number of blocks under repair at once. The host reports any others again when it next reads them.
-const MOST_WANTED: usize = 64;
+const MAX_PENDING_REPAIRS: usize = 64;
 
 /// The local blocks under repair, and the repair requests from peers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Repairs {
-    wanted: BTreeMap<Height, Wanted>,
+    pending: BTreeMap<Height, Wanted>,
     /// Peer requests that wait for the store. Limited to one per peer, to bound the disk reads that a peer can cause.
-    asked: BTreeMap<Slot, (FetchId, Want)>,
+    peer_requests: BTreeMap<Slot, (FetchId, Want)>,
 }
 
 /// A corrupt local block that is being requested from peers.
@@ -32,21 +32,21 @@ pub(crate) struct Repairs {
 struct Wanted {
     hash: Hash,
     /// The peer that was asked last.
-    asked: Option<Slot>,
+    last_peer: Option<Slot>,
     /// When to ask the next peer.
     due: Tick,
 }
 
 impl Repairs {
     /// Cancels the repair of the truncated blocks, at `from` and above.
-    pub(crate) fn truncated(&mut self, from: Height) {
-        self.wanted.retain(|height, _| *height < from);
+    pub(crate) fn on_truncate(&mut self, from: Height) {
+        self.pending.retain(|height, _| *height < from);
     }
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Rewrites a corrupt block from memory if possible, and otherwise requests it from peers.
-    pub(super) fn damaged(&mut self, height: Height, hash: Hash) {
+    pub(super) fn on_corrupt_block(&mut self, height: Height, hash: Hash) {
         if height > self.log.tip().height || self.log.id(height).is_some_and(|id| id.hash != hash) {
             return;
         }
@@ -54,27 +54,31 @@ impl<B: Block, R: Rules> Raft<B, R> {
             self.writes.stage(LogOperation::Restore(block));
             return;
         }
-        if self.repairs.wanted.len() < MOST_WANTED {
+        if self.repairs.pending.len() < MAX_PENDING_REPAIRS {
             let (asked, due) = (None, self.now);
-            self.repairs.wanted.entry(height).or_insert(Wanted { hash, asked, due });
-            self.ask_for_damaged();
+            self.repairs.pending.entry(height).or_insert(Wanted {
+                hash,
+                last_peer: asked,
+                due,
+            });
+            self.request_repairs();
         }
     }
 
     /// Requests each corrupt block from the next connected peer, once its previous request has timed out.
-    pub(super) fn ask_for_damaged(&mut self) {
-        if self.repairs.wanted.is_empty() {
+    pub(super) fn request_repairs(&mut self) {
+        if self.repairs.pending.is_empty() {
             return;
         }
         let peers = self.membership.peers(self.slot);
         let mut questions = Vec::new();
-        for (height, wanted) in &mut self.repairs.wanted {
+        for (height, wanted) in &mut self.repairs.pending {
             let live = || peers.iter().copied().filter(|peer| self.sessions.contains_key(peer));
-            let after = live().find(|peer| Some(*peer) > wanted.asked);
+            let after = live().find(|peer| Some(*peer) > wanted.last_peer);
             let Some(next) = after.or_else(|| live().next()).filter(|_| wanted.due <= self.now) else {
                 continue;
             };
-            wanted.asked = Some(next);
+            wanted.last_peer = Some(next);
             wanted.due = self.now.plus(self.settings.election_min_ms);
             let (height, hash) = (*height, wanted.hash);
             questions.push((next, Want { height, hash }));
@@ -85,19 +89,19 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Serves a peer's repair request from memory, or loads the block from the store.
-    pub(super) fn want(&mut self, from: Slot, want: Want) {
+    pub(super) fn on_repair_request(&mut self, from: Slot, want: Want) {
         let held = self.log.block(want.height).filter(|block| block.id().hash == want.hash);
         if let Some(block) = held.cloned() {
-            return self.answer_want(from, want, Some(block));
+            return self.send_repair_response(from, want, Some(block));
         }
         if want.height > self.log.tip().height {
-            return self.answer_want(from, want, None);
+            return self.send_repair_response(from, want, None);
         }
-        if self.repairs.asked.contains_key(&from) {
+        if self.repairs.peer_requests.contains_key(&from) {
             return; // The peer retries after its timeout.
         }
         let fetch = self.next_fetch();
-        self.repairs.asked.insert(from, (fetch, want));
+        self.repairs.peer_requests.insert(from, (fetch, want));
         self.effects.push(Output::Fetch {
             fetch,
             first: want.height,
@@ -107,31 +111,35 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Responds to the repair request that `fetch` was for. Returns `false` if it was not for a repair.
-    pub(super) fn loaded_for_repair(&mut self, fetch: FetchId, blocks: &[B]) -> bool {
-        let asked = self.repairs.asked.iter().find(|(_, (asked, _))| *asked == fetch);
+    pub(super) fn try_serve_repair(&mut self, fetch: FetchId, blocks: &[B]) -> bool {
+        let asked = self
+            .repairs
+            .peer_requests
+            .iter()
+            .find(|(_, (asked, _))| *asked == fetch);
         let Some((peer, want)) = asked.map(|(peer, (_, want))| (*peer, *want)) else {
             return false;
         };
-        self.repairs.asked.remove(&peer);
+        self.repairs.peer_requests.remove(&peer);
         let block = blocks.first().filter(|block| block.id().hash == want.hash).cloned();
-        self.answer_want(peer, want, block);
+        self.send_repair_response(peer, want, block);
         true
     }
 
-    fn answer_want(&mut self, to: Slot, Want { height, hash }: Want, block: Option<B>) {
+    fn send_repair_response(&mut self, to: Slot, Want { height, hash }: Want, block: Option<B>) {
         self.send(to, Class::Bulk, Message::Found(Found { height, hash, block }));
     }
 
     /// Rewrites the corrupt block if the response has a matching copy. Otherwise the next peer is asked after the
     /// timeout.
-    pub(super) fn found(&mut self, found: Found<B>) {
-        let Some(wanted) = self.repairs.wanted.get(&found.height) else {
+    pub(super) fn on_repair_response(&mut self, found: Found<B>) {
+        let Some(wanted) = self.repairs.pending.get(&found.height) else {
             return;
         };
         let (at, hash) = (found.height, wanted.hash);
         let block = found.block.filter(|block| self.rules.is_wanted(block.id(), at, hash));
         if let Some(block) = block {
-            self.repairs.wanted.remove(&at);
+            self.repairs.pending.remove(&at);
             self.writes.stage(LogOperation::Restore(block));
         }
     }

@@ -34,10 +34,10 @@ impl Leadership {
             reads: Reads::default(),
             transfer: None,
             failed_transfers: BTreeSet::new(),
-            contact_due: now.plus(contact_ms),
-            departure: Departure::default(),
-            request: Request::default(),
-            pace: Pace::new(now),
+            heartbeat_due: now.plus(contact_ms),
+            removal: Departure::default(),
+            signature_request: Request::default(),
+            stall_detector: Pace::new(now),
         }
     }
 }
@@ -45,10 +45,12 @@ impl Leadership {
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Starts tracking every member or removed node that has no progress entry yet. Probing begins at the leader's tip.
     pub(super) fn refresh_peers(&mut self) {
-        let Stage::Leader(lead) = &mut self.stage else { return };
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         let next = self.log.tip().height.next();
         let members = self.membership.peers(self.slot);
-        for peer in members.into_iter().chain(lead.departure.leaving()) {
+        for peer in members.into_iter().chain(lead.removal.leaving()) {
             lead.progress
                 .entry(peer)
                 .or_insert_with(|| Progress::new(next, self.now));
@@ -56,124 +58,140 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// All peers to which the leader replicates.
-    fn audience(&self) -> Vec<Slot> {
-        match &self.stage {
+    fn replication_targets(&self) -> Vec<Slot> {
+        match &self.role_state {
             Stage::Leader(lead) => lead.progress.keys().copied().collect(),
             _ => Vec::new(),
         }
     }
 
     /// Appends and replicates a block that the host built for [`crate::engine::Engine::proposal`].
-    pub(super) fn propose(&mut self, block: B, awaited_by: &BTreeSet<Slot>) {
+    pub(super) fn on_propose(&mut self, block: B, awaited_by: &BTreeSet<Slot>) {
         let Some(place) = self.proposal() else {
             return self.halt(Halt::Invariant(
                 "a block may be proposed only while the engine offers a proposal",
             ));
         };
-        let fits = self.log.fits(&block) && block.id().term == place.term && block.is_opening() == place.opening;
+        let fits = self.log.can_append(&block) && block.id().term == place.term && block.is_opening() == place.opening;
         if !fits {
             return self.halt(Halt::Invariant(
                 "a proposed block must extend the tip in the current term, with the opening block first",
             ));
         }
         let next = block.configuration();
-        if next.as_ref().is_some_and(|next| !self.admits(place.change, next)) {
+        if next
+            .as_ref()
+            .is_some_and(|next| !self.is_valid_change(place.change, next))
+        {
             return self.halt(Halt::Invariant(
                 "a proposed membership block must be allowed at its position",
             ));
         }
-        if let Stage::Leader(lead) = &mut self.stage {
+        if let Stage::Leader(lead) = &mut self.role_state {
             lead.opened = true;
             let awaiting = lead.progress.iter_mut().filter(|(peer, _)| awaited_by.contains(peer));
-            awaiting.for_each(|(_, peer)| peer.awaits = block.id().height);
+            awaiting.for_each(|(_, peer)| peer.awaited_height = block.id().height);
         }
         self.append(vec![block]);
         if next.is_some() {
-            self.change_peers();
+            self.on_membership_appended();
         }
-        self.ask_for_signatures();
+        self.request_signatures();
         self.begin_read_round();
-        for peer in self.audience() {
+        for peer in self.replication_targets() {
             self.replicate(peer);
         }
     }
 
     /// The leader's periodic work: check-quorum, transfer timeout, stall detection, retransmission and heartbeats.
-    pub(super) fn leader_tick(&mut self) {
-        let Stage::Leader(lead) = &mut self.stage else { return };
+    pub(super) fn tick_leader(&mut self) {
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         let (own, now, patience) = (self.slot, self.now, self.settings.election_max_ms);
         let progress = &lead.progress;
-        let live = |slot| slot == own || progress.get(&slot).is_some_and(|peer| now.since(peer.heard) < patience);
+        let live = |slot| {
+            slot == own
+                || progress
+                    .get(&slot)
+                    .is_some_and(|peer| now.since(peer.last_response) < patience)
+        };
         let answered = self.rules.quorum(self.membership.configuration(), &live);
         if !self.rules.keeps_leading(answered) {
-            return self.follow(self.vote.term, None);
+            return self.become_follower(self.vote.term, None);
         }
         self.expire_transfer();
-        if !self.keeps_pace() {
+        if !self.check_leader_progress() {
             return;
         }
-        let Stage::Leader(lead) = &mut self.stage else { return };
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         let retry = self.settings.election_min_ms;
         let (tip, near) = (self.log.tip().height, self.settings.near_blocks);
         let mut stuck = Vec::new();
         for (slot, peer) in &mut lead.progress {
-            peer.look_how_near(tip, near, now, patience);
+            peer.update_caught_up(tip, near, now, patience);
             if self.rules.seems_lost(peer.is_stuck(now, retry)) {
-                peer.probe(peer.matched_height().next());
+                peer.become_probe(peer.matched_height().next());
                 stuck.push(*slot);
             }
         }
         for peer in stuck {
             self.replicate(peer);
         }
-        self.forget_the_silent();
-        self.ask_for_the_tip();
-        let Stage::Leader(lead) = &mut self.stage else { return };
-        if self.rules.contacts(now >= lead.contact_due) {
-            return self.contact_all();
+        self.drop_unresponsive_removed_peers();
+        self.request_tip_signatures_if_due();
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
+        if self.rules.contacts(now >= lead.heartbeat_due) {
+            return self.broadcast_heartbeat();
         }
-        for peer in self.audience() {
-            self.tell_commit(peer);
+        for peer in self.replication_targets() {
+            self.announce_commit(peer);
         }
     }
 
     /// Sends a heartbeat to every peer, even if blocks are in flight to it.
-    pub(super) fn contact_all(&mut self) {
+    pub(super) fn broadcast_heartbeat(&mut self) {
         let due = self.now.plus(self.settings.heartbeat_ms);
-        if let Stage::Leader(lead) = &mut self.stage {
-            lead.contact_due = due;
+        if let Stage::Leader(lead) = &mut self.role_state {
+            lead.heartbeat_due = due;
         }
         self.begin_read_round();
-        for peer in self.audience() {
-            self.contact(peer);
+        for peer in self.replication_targets() {
+            self.send_heartbeat(peer);
         }
     }
 
     /// Sends an `Append` without blocks. Its `previous` is the matched block, so it is not rejected if it overtakes
     /// blocks in flight. For a peer that is being probed, the heartbeat doubles as the probe.
-    fn contact(&mut self, to: Slot) {
-        let Stage::Leader(lead) = &mut self.stage else { return };
+    fn send_heartbeat(&mut self, to: Slot) {
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         let Some(peer) = lead.progress.get_mut(&to) else { return };
         let base = self.log.base();
         let retry = self.rules.sends_again_after(self.settings.election_min_ms);
         let mut fetch = false;
-        let previous = match peer.flow {
+        let previous = match peer.mode {
             Flow::Stream => peer.matched.unwrap_or(base),
             Flow::Probe { .. } => match peer.next.previous().and_then(|height| self.log.id(height)) {
                 Some(id) => {
-                    peer.flow = Flow::Probe { sent: true };
+                    peer.mode = Flow::Probe { sent: true };
                     id
                 }
                 None => {
-                    fetch = peer.fetch.is_none() && peer.probes_again(self.now, retry);
+                    fetch = peer.fetch.is_none() && peer.can_probe_again(self.now, retry);
                     if fetch {
-                        peer.flow = Flow::Probe { sent: false };
+                        peer.mode = Flow::Probe { sent: false };
                     }
                     base
                 }
             },
         };
-        peer.told_commit = self.commit.height.min(previous.height);
+        peer.sent_commit = self.commit.height.min(previous.height);
         self.send_append(to, Class::Control, previous, Vec::new());
         if fetch {
             self.replicate(to);
@@ -181,14 +199,14 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     fn send_append(&mut self, to: Slot, class: Class, previous: BlockId, blocks: Vec<B>) {
-        let Stage::Leader(lead) = &self.stage else { return };
+        let Stage::Leader(lead) = &self.role_state else { return };
         let append = Append {
             term: self.vote.term,
             previous,
             blocks,
             commit: self.commit,
             read_token: lead.token,
-            sign_at: lead.request.at,
+            sign_at: lead.signature_request.height,
         };
         self.send(to, class, Message::Append(append));
     }
@@ -196,37 +214,41 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// Sends as many pending blocks to the peer as the send window allows.
     pub(super) fn replicate(&mut self, to: Slot) {
         loop {
-            let Stage::Leader(lead) = &mut self.stage else { return };
+            let Stage::Leader(lead) = &mut self.role_state else {
+                return;
+            };
             let Some(peer) = lead.progress.get_mut(&to) else { return };
-            let Some(room) = peer.room(self.rules.window(self.settings.window_bytes)) else {
+            let Some(room) = peer.available_window(self.rules.window(self.settings.window_bytes)) else {
                 return;
             };
             let tip = self.log.tip().height;
-            let streamed = peer.flow == Flow::Stream && peer.next > tip;
+            let streamed = peer.mode == Flow::Stream && peer.next > tip;
             if streamed || peer.fetch.is_some() || !self.sessions.contains_key(&to) {
                 return;
             }
             if peer.next <= self.log.base().height {
-                return self.fetch_for(to, room);
+                return self.fetch_blocks_for(to, room);
             }
             let Some(previous) = peer.next.previous().and_then(|height| self.log.id(height)) else {
                 return;
             };
             let (blocks, bytes) = self.log.batch(peer.next, self.settings.append_bytes.min(room));
-            if peer.flow == Flow::Stream && !peer.is_idle() && bytes > room {
+            if peer.mode == Flow::Stream && !peer.is_idle() && bytes > room {
                 return;
             }
             let last = blocks.last().map_or(previous, Block::id);
-            peer.sent(last.height, bytes, self.now);
-            peer.told_commit = self.commit.height.min(last.height);
+            peer.on_sent(last.height, bytes, self.now);
+            peer.sent_commit = self.commit.height.min(last.height);
             self.send_append(to, Class::Log, previous, blocks);
         }
     }
 
     /// Asks the host to load the blocks that a peer needs next, which are no longer in memory.
-    fn fetch_for(&mut self, to: Slot, room: u64) {
+    fn fetch_blocks_for(&mut self, to: Slot, room: u64) {
         let fetch = self.next_fetch();
-        let Stage::Leader(lead) = &mut self.stage else { return };
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         let Some(peer) = lead.progress.get_mut(&to) else { return };
         peer.fetch = Some(fetch);
         self.effects.push(Output::Fetch {
@@ -238,11 +260,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Handles blocks loaded from the store, for a repair request or for a lagging peer.
-    pub(super) fn loaded(&mut self, fetch: FetchId, previous: BlockId, blocks: Vec<B>) {
-        if self.loaded_for_repair(fetch, &blocks) {
+    pub(super) fn on_loaded(&mut self, fetch: FetchId, previous: BlockId, blocks: Vec<B>) {
+        if self.try_serve_repair(fetch, &blocks) {
             return;
         }
-        let Stage::Leader(lead) = &mut self.stage else { return };
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         let Some((to, peer)) = lead.progress.iter_mut().find(|(_, peer)| peer.fetch == Some(fetch)) else {
             return;
         };
@@ -255,38 +279,38 @@ impl<B: Block, R: Rules> Raft<B, R> {
             // A response changed `next` while the blocks were being loaded.
             return self.replicate(to);
         }
-        if !log::chained(previous, &blocks) || !self.log.contains(last) {
+        if !log::is_chain(previous, &blocks) || !self.log.contains(last) {
             return;
         }
         let bytes = blocks.iter().fold(0_u64, |sum, block| sum.saturating_add(block.size()));
-        peer.sent(last.height, bytes, self.now);
-        peer.told_commit = self.commit.height.min(last.height);
+        peer.on_sent(last.height, bytes, self.now);
+        peer.sent_commit = self.commit.height.min(last.height);
         self.send_append(to, Class::Bulk, previous, blocks);
         self.replicate(to);
     }
 
     /// Handles a follower's acknowledgement.
-    pub(super) fn accepted(&mut self, from: Slot, accepted: &Accepted) {
-        self.remember_accepted(from, accepted);
+    pub(super) fn on_append_ack(&mut self, from: Slot, accepted: &Accepted) {
+        self.record_peer_ack(from, accepted);
         let contained = self.log.contains(accepted.upto);
         let owed = self.rules.owed(self.log.tip().height);
         let retry = self.rules.sends_again_after(self.settings.election_min_ms);
-        let Some(peer) = self.answering(from, accepted.term, accepted.read_token) else {
+        let Some(peer) = self.record_response(from, accepted.term, accepted.read_token) else {
             return;
         };
         peer.executed = accepted.executed;
         if contained {
-            let now = peer.heard;
-            peer.acknowledged(accepted.upto, owed, now, retry);
+            let now = peer.last_response;
+            peer.on_ack(accepted.upto, owed, now, retry);
         }
-        self.knows_who_leaves(from, accepted);
-        self.answered(from);
+        self.record_removal_ack(from, accepted);
+        self.after_response(from);
     }
 
     /// Handles a rejection: steps down if it has a higher term, and otherwise probes for the last common block.
-    pub(super) fn rejected(&mut self, from: Slot, rejected: &Rejected) {
+    pub(super) fn on_append_rejection(&mut self, from: Slot, rejected: &Rejected) {
         if self.rules.heeds_later_term(rejected.term, self.vote.term) {
-            return self.follow(rejected.term, None);
+            return self.become_follower(rejected.term, None);
         }
         let next = self.next_probe(from, rejected);
         let tip = self.log.tip().height;
@@ -294,39 +318,41 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let held = rejected.tip.height >= rejected.previous && self.log.contains(rejected.tip);
         let held = self.rules.heeds_what_is_shown(held);
         let heeds_news = self.rules.heeds_news();
-        let Some(peer) = self.answering(from, rejected.term, rejected.read_token) else {
+        let Some(peer) = self.record_response(from, rejected.term, rejected.read_token) else {
             return;
         };
         let matched = peer.matched_height();
-        match peer.flow {
+        match peer.mode {
             Flow::Probe { .. } if Some(rejected.previous) == peer.next.previous() || (held && next > peer.next) => {
-                let again = peer.next != next || (next <= tip && peer.probes_again(peer.heard, retry));
+                let again = peer.next != next || (next <= tip && peer.can_probe_again(peer.last_response, retry));
                 if heeds_news && next > peer.next {
-                    peer.has_news();
+                    peer.clear_probe_backoff();
                 }
-                peer.probe(next);
+                peer.become_probe(next);
                 if !again || (next > tip && rejected.tip.height == tip) {
                     // The same probe would get the same rejection, for example from a recovering node that has every
                     // block but may not acknowledge. Leave the retry to the next heartbeat.
-                    peer.flow = Flow::Probe { sent: true };
+                    peer.mode = Flow::Probe { sent: true };
                 }
             }
             // Blocks were lost in transit, which does not affect the match index. Resend them immediately, but
             // rate-limited: a follower that silently defers them would otherwise receive them endlessly.
             Flow::Stream if rejected.previous > matched => {
-                let again = peer.probes_again(peer.heard, retry);
-                peer.probe(matched.next());
-                peer.flow = Flow::Probe { sent: !again };
+                let again = peer.can_probe_again(peer.last_response, retry);
+                peer.become_probe(matched.next());
+                peer.mode = Flow::Probe { sent: !again };
             }
             _ => {}
         }
         let upto = rejected.tip;
-        self.believe_rejection(from, upto);
-        self.answered(from);
+        self.update_match_on_rejection(from, upto);
+        self.after_response(from);
     }
 
-    fn believe_rejection(&mut self, from: Slot, tip: BlockId) {
-        let Stage::Leader(lead) = &mut self.stage else { return };
+    fn update_match_on_rejection(&mut self, from: Slot, tip: BlockId) {
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         let Some(peer) = lead.progress.get_mut(&from) else {
             return;
         };
@@ -338,16 +364,17 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// The height from which to probe after a rejection.
     fn next_probe(&self, from: Slot, rejected: &Rejected) -> Height {
-        let matched = match &self.stage {
+        let matched = match &self.role_state {
             Stage::Leader(lead) => lead.progress.get(&from).map_or(Height::ZERO, Progress::matched_height),
             _ => Height::ZERO,
         };
-        self.rules.next_after_refusal(self.meeting_point(rejected), matched)
+        self.rules
+            .next_after_refusal(self.next_height_from_hint(rejected), matched)
     }
 
     /// The height after the last block at which the logs can still match, judging by a rejection. Each round trip skips
     /// at least one term of one of the logs.
-    fn meeting_point(&self, rejected: &Rejected) -> Height {
+    fn next_height_from_hint(&self, rejected: &Rejected) -> Height {
         if rejected.tip.height >= rejected.previous && self.log.contains(rejected.tip) {
             // The follower has the probed block, and its reported tip says where to continue.
             return rejected.tip.height.next();
@@ -359,7 +386,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
             .unwrap_or(Height::ZERO);
         let last = self
             .log
-            .last_at_most(rejected.conflict_term, rejected.previous.min(rejected.tip.height));
+            .last_height_up_to_term(rejected.conflict_term, rejected.previous.min(rejected.tip.height));
         let same_term = self.log.term(last) == Some(rejected.conflict_term);
         let previous = if same_term {
             last
@@ -376,32 +403,32 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Records a response and its echoed token, and returns the sender's progress. Returns `None` unless this node
     /// leads the response's term.
-    fn answering(&mut self, from: Slot, term: Term, token: u64) -> Option<&mut Progress> {
-        let Stage::Leader(lead) = &mut self.stage else {
+    fn record_response(&mut self, from: Slot, term: Term, token: u64) -> Option<&mut Progress> {
+        let Stage::Leader(lead) = &mut self.role_state else {
             return None;
         };
         if !self.rules.answers_leadership(term, self.vote.term) {
             return None;
         }
         let peer = lead.progress.get_mut(&from)?;
-        peer.heard = self.now;
+        peer.last_response = self.now;
         peer.token = peer.token.max(token.min(lead.token));
         Some(peer)
     }
 
     /// Does the work that any response can unblock.
-    fn answered(&mut self, from: Slot) {
+    fn after_response(&mut self, from: Slot) {
         self.try_commit();
-        self.check_reads();
+        self.confirm_reads();
         self.replicate(from);
-        self.tell_awaited_commit(from);
-        self.try_hand_over();
-        self.try_leave();
+        self.announce_awaited_commit(from);
+        self.try_send_timeout_now();
+        self.step_down_if_removed();
     }
 
     /// Commits the highest block that is durable on a quorum, if it is of the leader's term.
     pub(super) fn try_commit(&mut self) {
-        let Stage::Leader(lead) = &self.stage else { return };
+        let Stage::Leader(lead) = &self.role_state else { return };
         let own = self
             .rules
             .own_height(self.writes.durable().height, self.log.tip().height);
@@ -418,58 +445,62 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return;
         }
         self.commit_to(id);
-        self.tell_who_leaves();
+        self.announce_removal();
         // Reads go first, because any heartbeats that they trigger also announce the commit.
-        self.check_reads();
-        for peer in self.audience() {
-            self.tell_awaited_commit(peer);
+        self.confirm_reads();
+        for peer in self.replication_targets() {
+            self.announce_awaited_commit(peer);
         }
     }
 
     /// Announces the commit height immediately if the follower's clients may be waiting for it.
-    fn tell_awaited_commit(&mut self, to: Slot) {
-        let Stage::Leader(lead) = &self.stage else { return };
+    fn announce_awaited_commit(&mut self, to: Slot) {
+        let Stage::Leader(lead) = &self.role_state else { return };
         if lead
             .progress
             .get(&to)
-            .is_some_and(|peer| peer.told_commit < peer.awaits)
+            .is_some_and(|peer| peer.sent_commit < peer.awaited_height)
         {
-            self.tell_commit(to);
+            self.announce_commit(to);
         }
     }
 
     /// Announces a new commit height to an idle follower. A busy follower learns it with the next blocks.
-    fn tell_commit(&mut self, to: Slot) {
-        let Stage::Leader(lead) = &self.stage else { return };
+    fn announce_commit(&mut self, to: Slot) {
+        let Stage::Leader(lead) = &self.role_state else { return };
         let Some(peer) = lead.progress.get(&to) else { return };
         let useful = self.commit.height.min(peer.matched_height());
-        if peer.flow == Flow::Stream && peer.is_idle() && peer.told_commit < useful {
-            self.contact(to);
+        if peer.mode == Flow::Stream && peer.is_idle() && peer.sent_commit < useful {
+            self.send_heartbeat(to);
         }
     }
 
     /// Restarts replication on a new session, because everything in flight on the old one is lost.
-    pub(super) fn resume(&mut self, to: Slot) {
-        let Stage::Leader(lead) = &mut self.stage else { return };
+    pub(super) fn restart_replication(&mut self, to: Slot) {
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         let Some(peer) = lead.progress.get_mut(&to) else { return };
         let next = if peer.matched.is_some() {
             peer.matched_height()
         } else {
             self.log.tip().height
         };
-        peer.probe(next.next());
+        peer.become_probe(next.next());
         self.replicate(to);
     }
 
     /// Resets the progress of a peer that has restarted, since it may have lost blocks that it acknowledged.
-    pub(super) fn forget_progress(&mut self, of: Slot) {
-        let Stage::Leader(lead) = &mut self.stage else { return };
+    pub(super) fn reset_progress(&mut self, of: Slot) {
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         if let Some(peer) = lead
             .progress
             .get_mut(&of)
             .filter(|_| self.rules.asks_again_after_restart())
         {
-            let fresh = Progress::new(self.log.tip().height.next(), peer.heard);
+            let fresh = Progress::new(self.log.tip().height.next(), peer.last_response);
             *peer = fresh;
         }
     }

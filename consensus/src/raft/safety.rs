@@ -184,12 +184,12 @@ pub trait Rules {
 
     /// Whether the nodes for which `agree` is true form a quorum.
     fn quorum(&self, configuration: &Configuration, agree: &dyn Fn(Slot) -> bool) -> bool {
-        quorum::reached(configuration, agree)
+        quorum::is_quorum(configuration, agree)
     }
 
     /// The greatest height that a quorum has reached.
     fn quorum_height(&self, configuration: &Configuration, held: &dyn Fn(Slot) -> Height) -> Height {
-        quorum::height(configuration, held)
+        quorum::quorum_height(configuration, held)
     }
 
     /// The write that a message must wait for: the later of the vote record's (P1) and that of the blocks it

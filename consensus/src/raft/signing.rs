@@ -19,81 +19,86 @@ pub(super) struct Signatures {
     /// The term and block of the last signature.
     last: Option<(Term, BlockId)>,
     /// When this process last output that signature, and the write that contains its record.
-    said: Option<(Tick, PersistSeq)>,
+    last_output: Option<(Tick, PersistSeq)>,
 }
 
 /// The leader's request for commit signatures.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Request {
     /// The height of the block to sign, or zero for none.
-    pub(super) at: Height,
+    pub(super) height: Height,
     /// Set if the host wants a new certificate. The next proposed block is used, or the tip if none is proposed by this
     /// time.
-    next: Option<Tick>,
+    next_due: Option<Tick>,
 }
 
 impl Signatures {
     pub(super) fn new(last: Option<(Term, BlockId)>) -> Self {
-        Self { last, said: None }
+        Self {
+            last,
+            last_output: None,
+        }
     }
 }
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Schedules a request for signatures because the host wants a certificate.
-    pub(super) fn certify(&mut self) {
+    pub(super) fn on_certify(&mut self) {
         let due = self.now.plus(self.settings.heartbeat_ms);
-        if let Stage::Leader(lead) = &mut self.stage {
-            lead.request.next.get_or_insert(due);
+        if let Stage::Leader(lead) = &mut self.role_state {
+            lead.signature_request.next_due.get_or_insert(due);
         }
     }
 
     /// Stops requesting signatures once the block at `height` is certified, unless a higher block has been requested
     /// since.
-    pub(super) fn certified(&mut self, height: Height) {
-        if let Stage::Leader(lead) = &mut self.stage
-            && lead.request.at <= height
+    pub(super) fn on_certified(&mut self, height: Height) {
+        if let Stage::Leader(lead) = &mut self.role_state
+            && lead.signature_request.height <= height
         {
-            lead.request.at = Height::ZERO;
+            lead.signature_request.height = Height::ZERO;
         }
     }
 
     /// Selects the tip as the block to sign, if the host wants a certificate.
-    pub(super) fn ask_for_signatures(&mut self) {
+    pub(super) fn request_signatures(&mut self) {
         let tip = self.log.tip().height;
-        let Stage::Leader(lead) = &mut self.stage else { return };
-        if lead.request.next.take().is_some() {
-            lead.request.at = tip;
-            self.sign(tip);
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
+        if lead.signature_request.next_due.take().is_some() {
+            lead.signature_request.height = tip;
+            self.sign_block(tip);
         }
     }
 
     /// Requests signatures for the tip if no block was proposed in time. The tip must be of the current term.
-    pub(super) fn ask_for_the_tip(&mut self) {
+    pub(super) fn request_tip_signatures_if_due(&mut self) {
         let tip = self.log.tip();
-        let Stage::Leader(lead) = &self.stage else { return };
-        let due = lead.request.next.is_some_and(|due| self.now >= due);
+        let Stage::Leader(lead) = &self.role_state else { return };
+        let due = lead.signature_request.next_due.is_some_and(|due| self.now >= due);
         if due && tip.term == self.vote.term {
-            self.ask_for_signatures();
-            self.contact_all();
+            self.request_signatures();
+            self.broadcast_heartbeat();
         }
     }
 
     /// Outputs a request to sign the block at `height`, if it is in the log and may be signed. A block that has not
     /// arrived yet is ignored, because the leader repeats its request.
-    pub(super) fn sign(&mut self, height: Height) {
-        let asked = height > Height::ZERO && self.takes_part();
+    pub(super) fn sign_block(&mut self, height: Height) {
+        let asked = height > Height::ZERO && self.is_active();
         let Some(block) = self.log.id(height).filter(|_| asked) else {
             return;
         };
         let in_force = self.membership.at(height);
-        let Some((membership, _)) = in_force.filter(|(_, members)| members.votes(self.slot)) else {
+        let Some((membership, _)) = in_force.filter(|(_, members)| members.is_voter(self.slot)) else {
             return;
         };
         let (membership, view) = (*membership, self.vote.term);
         let last = self.signatures.last;
         let record = if last == Some((view, block)) {
             let patience = self.settings.election_max_ms;
-            match self.signatures.said {
+            match self.signatures.last_output {
                 Some((at, _)) if self.now.since(at) < patience => return,
                 Some((_, record)) => record,
                 None => PersistSeq(0),
@@ -106,10 +111,10 @@ impl<B: Block, R: Rules> Raft<B, R> {
             self.signatures.last = Some((view, block));
             self.writes.stage(LogOperation::Signed { view, block })
         };
-        self.signatures.said = Some((self.now, record));
-        let stored = self.writes.after_block(height);
+        self.signatures.last_output = Some((self.now, record));
+        let stored = self.writes.pending_block_write(height);
         let written = stored.max((!self.writes.is_done(record)).then_some(record));
-        let after = self.rules.gate(self.writes.after_vote(), written);
+        let after = self.rules.gate(self.writes.pending_vote_write(), written);
         self.effects.push(Output::Sign {
             view,
             block,
@@ -124,7 +129,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// start, so every quorum of other nodes includes one that had reached that term when it responded. The recovery
     /// ended either with a block of a term later than such a quorum reported, or after all voters responded and the
     /// node adopted their highest term.
-    pub(super) fn sign_no_more_in_this_term(&mut self) {
+    pub(super) fn stop_signing_in_term(&mut self) {
         let view = self.vote.term;
         let block = BlockId {
             height: Height::MAX,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
-use super::amnesia::{Recovery, most};
+use super::amnesia::{Recovery, max_promise};
 use super::safety::Rules;
 use super::state::{Raft, Redraw};
 use crate::block::{Block, Configuration};
@@ -24,27 +24,27 @@ pub(super) enum Participation {
     /// Recovering from lost writes: the disk lacks something that the node promised.
     Recovering(Recovery),
     /// The disk is complete. The node becomes active once `write`, which records the start number, is durable.
-    Claiming {
+    RecordingStart {
         write: PersistSeq,
         /// Whether the node had to recover first.
         recovered: bool,
     },
     /// Votes and acknowledges blocks normally.
-    Full,
+    Active,
 }
 
 /// The state of the startup handshake.
 #[derive(Clone, Debug)]
 pub(super) struct Greeting {
     pub(super) since: Tick,
-    pub(super) due: Tick,
-    pub(super) heard: Heard,
+    pub(super) resend_at: Tick,
+    pub(super) responses: Heard,
     /// Promises that the local disk does not cover, by reporting peer. The local watermark is under this node's own
     /// slot.
-    pub(super) forgotten: BTreeMap<Slot, Promise>,
+    pub(super) lost_promises: BTreeMap<Slot, Promise>,
     /// The latest membership reported by a peer, if it is newer than the local one. Voters of the local membership may
     /// have been removed since, and would never respond.
-    pub(super) told: Option<(Height, Configuration)>,
+    pub(super) newer_membership: Option<(Height, Configuration)>,
 }
 
 /// A peer's state, as reported in its `Welcome`.
@@ -53,7 +53,7 @@ pub(super) struct Stand {
     pub(super) term: Term,
     pub(super) tip: BlockId,
     /// Whether the peer is active, that is, neither waiting nor recovering.
-    pub(super) takes_part: bool,
+    pub(super) is_active: bool,
 }
 
 /// The peers that have responded to the handshake, and their reported state.
@@ -62,9 +62,14 @@ pub(super) type Heard = BTreeMap<Slot, Stand>;
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Enters the initial state, which is waiting unless there are no other voters. `watermark` is this node's own
     /// stored promise, and `unfinished` is the block that an interrupted recovery still needed.
-    pub(super) fn begin(&mut self, watermark: Option<Promise>, unfinished: Option<BlockId>, entropy: &mut dyn Entropy) {
+    pub(super) fn begin_startup(
+        &mut self,
+        watermark: Option<Promise>,
+        unfinished: Option<BlockId>,
+        entropy: &mut dyn Entropy,
+    ) {
         let noted = watermark.unwrap_or_default();
-        let (voted, accepted) = self.misses(&noted);
+        let (voted, accepted) = self.missing_vote_and_block(&noted);
         let held = !voted && !accepted && noted.start < self.start;
         let lost = self.rules.has_lost_its_end(held).then_some(noted);
         let unfinished = unfinished
@@ -73,95 +78,95 @@ impl<B: Block, R: Rules> Raft<B, R> {
                 accepted,
                 ..Promise::default()
             });
-        let own = lost.into_iter().chain(unfinished).reduce(most);
+        let own = lost.into_iter().chain(unfinished).reduce(max_promise);
         let forgotten: BTreeMap<Slot, Promise> = own.map(|own| (self.slot, own)).into_iter().collect();
         if self.membership.other_voters(self.slot).is_empty() {
             if forgotten.is_empty() {
-                return self.claim(false);
+                return self.record_start(false);
             }
             // A sole voter has no peer to recover from, so it stays in recovery. Continuing without the lost writes
             // would break its promises.
-            return self.recover(Heard::new(), forgotten);
+            return self.begin_recovery(Heard::new(), forgotten);
         }
         if self.rules.takes_part(true, false) {
-            self.participation = Participation::Full;
-            return self.draw_deadline(Redraw::Soon, entropy);
+            self.startup = Participation::Active;
+            return self.reset_election_timer(Redraw::Short, entropy);
         }
         if self.rules.claims_while_it_asks() {
             self.writes.stage(LogOperation::Start(self.start));
         }
-        self.participation = Participation::Waiting(Greeting {
+        self.startup = Participation::Waiting(Greeting {
             since: self.now,
-            due: self.now.plus(self.settings.heartbeat_ms),
-            heard: Heard::new(),
-            forgotten,
-            told: None,
+            resend_at: self.now.plus(self.settings.heartbeat_ms),
+            responses: Heard::new(),
+            lost_promises: forgotten,
+            newer_membership: None,
         });
     }
 
     /// Whether this node votes and acknowledges blocks.
-    pub(super) fn takes_part(&self) -> bool {
-        let recovering = matches!(self.participation, Participation::Recovering(_));
-        let full = matches!(self.participation, Participation::Full);
+    pub(super) fn is_active(&self) -> bool {
+        let recovering = matches!(self.startup, Participation::Recovering(_));
+        let full = matches!(self.startup, Participation::Active);
         full || self.rules.takes_part(!recovering, recovering)
     }
 
     pub(super) fn is_waiting(&self) -> bool {
-        matches!(self.participation, Participation::Waiting(_))
+        matches!(self.startup, Participation::Waiting(_))
     }
 
     /// Ends the handshake if enough peers have responded, then records the start number or begins recovery.
-    pub(super) fn try_leave_waiting(&mut self) {
-        let Participation::Waiting(greeting) = &mut self.participation else {
+    pub(super) fn try_finish_handshake(&mut self) {
+        let Participation::Waiting(greeting) = &mut self.startup else {
             return;
         };
         let own = self.slot;
-        let heard = &greeting.heard;
+        let heard = &greeting.responses;
         let mut others = self.membership.other_voters(own).into_iter();
         let all = others.all(|peer| heard.contains_key(&peer));
         let waited = self.now.since(greeting.since) >= self.settings.hello_wait_ms;
         let answered = |slot: Slot| slot == own || heard.contains_key(&slot);
         let majority = self.rules.quorum(self.membership.configuration(), &answered)
-            || matches!(&greeting.told, Some((_, members)) if self.rules.quorum(members, &answered));
+            || matches!(&greeting.newer_membership, Some((_, members)) if self.rules.quorum(members, &answered));
         if !self.rules.ends_wait(all, waited, majority) {
             return;
         }
-        let forgotten = std::mem::take(&mut greeting.forgotten);
-        let heard = std::mem::take(&mut greeting.heard);
+        let forgotten = std::mem::take(&mut greeting.lost_promises);
+        let heard = std::mem::take(&mut greeting.responses);
         self.effects.push(Output::Role(RoleChange::Follower {
             term: self.vote.term,
             leader: None,
         }));
         if forgotten.is_empty() {
-            return self.claim(false);
+            return self.record_start(false);
         }
-        self.recover(heard, forgotten);
-        self.try_leave_recovery();
+        self.begin_recovery(heard, forgotten);
+        self.try_finish_recovery();
     }
 
     /// Stages the write of the start number. Once it is durable, no older copy of this disk can announce a higher
     /// number.
-    pub(super) fn claim(&mut self, recovered: bool) {
+    pub(super) fn record_start(&mut self, recovered: bool) {
         let write = self.writes.stage(LogOperation::Start(self.start));
-        self.participation = Participation::Claiming { write, recovered };
+        self.startup = Participation::RecordingStart { write, recovered };
     }
 
     /// Becomes active if the start number is now durable, and announces it to all peers.
-    pub(super) fn try_take_part(&mut self) {
-        let Participation::Claiming { write, recovered } = self.participation else {
+    pub(super) fn try_activate(&mut self) {
+        let Participation::RecordingStart { write, recovered } = self.startup else {
             return;
         };
         if !self.writes.is_done(write) {
             return;
         }
-        self.participation = Participation::Full;
+        self.startup = Participation::Active;
         if self.membership.other_voters(self.slot).is_empty() {
-            self.deadline = self.now;
+            self.election_deadline = self.now;
         } else {
-            self.redraw = if recovered { Redraw::Fully } else { Redraw::Soon };
+            self.timer_reset = if recovered { Redraw::Normal } else { Redraw::Short };
         }
         for peer in self.sessions.keys().copied().collect::<Vec<_>>() {
-            self.greet(peer);
+            self.send_hello(peer);
         }
     }
 }

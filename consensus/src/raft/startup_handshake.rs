@@ -18,15 +18,15 @@ use crate::output::Class;
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Sends a `Hello`: a handshake request while this node waits or recovers, or an announcement of its start number
     /// once it is active.
-    pub(super) fn greet(&mut self, peer: Slot) {
-        if matches!(self.participation, Participation::Claiming { .. }) {
+    pub(super) fn send_hello(&mut self, peer: Slot) {
+        if matches!(self.startup, Participation::RecordingStart { .. }) {
             return;
         }
         let hello = Hello {
             incarnation: self.incarnation,
             nonce: self.nonce,
             start: self.start,
-            claimed: matches!(self.participation, Participation::Full),
+            claimed: matches!(self.startup, Participation::Active),
             term: self.vote.term,
             tip: self.log.tip(),
         };
@@ -34,93 +34,93 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Handles a peer's handshake request, or the announcement of its start number.
-    pub(super) fn hello(&mut self, from: Slot, hello: &Hello) {
-        if self.memory.is_new(from, hello.nonce) {
-            self.forget_progress(from);
+    pub(super) fn on_hello(&mut self, from: Slot, hello: &Hello) {
+        if self.peer_promises.record_nonce(from, hello.nonce) {
+            self.reset_progress(from);
         }
         if hello.claimed {
-            return self.remember_start(from, hello);
+            return self.record_peer_start(from, hello);
         }
         let welcome = Welcome {
             nonce: hello.nonce,
             term: self.vote.term,
             tip: self.log.tip(),
-            takes_part: self.takes_part(),
-            remembered: self.memory.of(from),
+            takes_part: self.is_active(),
+            remembered: self.peer_promises.get(from),
             membership: (self.membership.height(), self.membership.configuration().clone()),
         };
         self.send(from, Class::Control, Message::Welcome(welcome));
     }
 
     /// Handles a peer's report of the promise that it has recorded for this node.
-    pub(super) fn welcome(&mut self, from: Slot, welcome: &Welcome) {
+    pub(super) fn on_welcome(&mut self, from: Slot, welcome: &Welcome) {
         // Ignore stale and impossible reports. A block cannot be stored or acknowledged in a term before its own.
         if !self.rules.answers_start(welcome.nonce, self.nonce)
             || welcome.remembered.accepted.term > welcome.remembered.accepted_in
             || welcome.remembered.accepted_in > welcome.remembered.vote
             || welcome.tip.term > welcome.term
-            || !self.hears_start(from, welcome.remembered.start)
+            || !self.is_start_plausible(from, welcome.remembered.start)
         {
             return;
         }
         let stand = Stand {
             term: welcome.term,
             tip: welcome.tip,
-            takes_part: welcome.takes_part,
+            is_active: welcome.takes_part,
         };
-        let forgotten = Some(welcome.remembered).filter(|remembered| self.has_forgotten(remembered));
-        match &mut self.participation {
+        let forgotten = Some(welcome.remembered).filter(|remembered| self.has_lost_writes(remembered));
+        match &mut self.startup {
             Participation::Waiting(greeting) => {
-                greeting.heard.insert(from, stand);
-                greeting.forgotten.extend(forgotten.map(|promise| (from, promise)));
-                let told = greeting.told.as_ref().map(|(height, _)| *height);
+                greeting.responses.insert(from, stand);
+                greeting.lost_promises.extend(forgotten.map(|promise| (from, promise)));
+                let told = greeting.newer_membership.as_ref().map(|(height, _)| *height);
                 if welcome.membership.0 > told.unwrap_or(self.membership.height()) {
-                    greeting.told = Some(welcome.membership.clone());
+                    greeting.newer_membership = Some(welcome.membership.clone());
                 }
-                self.try_leave_waiting();
+                self.try_finish_handshake();
             }
-            Participation::Recovering(_) => self.learn(from, stand, forgotten),
-            Participation::Claiming { .. } => {
+            Participation::Recovering(_) => self.on_recovery_response(from, stand, forgotten),
+            Participation::RecordingStart { .. } => {
                 if let Some(promise) = forgotten {
-                    self.recover(Heard::from([(from, stand)]), [(from, promise)].into());
+                    self.begin_recovery(Heard::from([(from, stand)]), [(from, promise)].into());
                 }
             }
-            Participation::Full => {}
+            Participation::Active => {}
         }
     }
 
     /// Whether `remembered` shows that this node's disk has lost writes.
-    fn has_forgotten(&self, remembered: &Promise) -> bool {
+    fn has_lost_writes(&self, remembered: &Promise) -> bool {
         let started = self.rules.is_old_start(self.start, remembered.start);
-        let (voted, accepted) = self.misses(remembered);
+        let (voted, accepted) = self.missing_vote_and_block(remembered);
         self.rules.has_forgotten(started, voted, accepted)
     }
 
     /// Resends `Hello` to peers that have not responded, and checks whether the handshake is complete.
-    pub(super) fn hello_tick(&mut self) {
+    pub(super) fn tick_handshake(&mut self) {
         let (now, settings) = (self.now, self.settings);
-        let answered: BTreeSet<Slot> = match &mut self.participation {
-            Participation::Waiting(greeting) if now >= greeting.due => {
-                greeting.due = now.plus(settings.heartbeat_ms);
-                greeting.heard.keys().copied().collect()
+        let answered: BTreeSet<Slot> = match &mut self.startup {
+            Participation::Waiting(greeting) if now >= greeting.resend_at => {
+                greeting.resend_at = now.plus(settings.heartbeat_ms);
+                greeting.responses.keys().copied().collect()
             }
-            Participation::Recovering(recovery) if now >= recovery.due => {
-                recovery.due = now.plus(settings.election_max_ms);
-                let sound = recovery.heard.iter().filter(|(_, stand)| stand.takes_part);
+            Participation::Recovering(recovery) if now >= recovery.resend_at => {
+                recovery.resend_at = now.plus(settings.election_max_ms);
+                let sound = recovery.responses.iter().filter(|(_, stand)| stand.is_active);
                 sound.map(|(slot, _)| *slot).collect()
             }
-            _ => return self.try_leave_waiting(),
+            _ => return self.try_finish_handshake(),
         };
         let (members, rules) = (self.membership.configuration(), &self.rules);
-        let asked = |peer: &Slot| rules.asks_again(members.votes(*peer), members.learners.contains(peer));
+        let asked = |peer: &Slot| rules.asks_again(members.is_voter(*peer), members.learners.contains(peer));
         let missing = self
             .sessions
             .keys()
             .filter(|peer| !answered.contains(peer) && asked(peer));
         let missing: Vec<Slot> = missing.copied().collect();
         for peer in missing {
-            self.greet(peer);
+            self.send_hello(peer);
         }
-        self.try_leave_waiting();
+        self.try_finish_handshake();
     }
 }

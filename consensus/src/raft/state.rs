@@ -54,11 +54,11 @@ pub struct Raft<B, R> {
     /// `missing_vote_and_block`).
     pub(super) accepted_in: Term,
     /// The `accepted_in` term of the watermark loaded at startup, if its block was exactly the tip. Zero otherwise.
-    pub(super) noted_in: Term,
+    pub(super) watermark_term: Term,
     pub(super) membership: Membership,
-    pub(super) stage: Stage,
-    pub(super) participation: Participation,
-    pub(super) memory: Memory,
+    pub(super) role_state: Stage,
+    pub(super) startup: Participation,
+    pub(super) peer_promises: Memory,
     pub(super) signatures: Signatures,
     /// The current session of each connected peer.
     pub(super) sessions: BTreeMap<Slot, SessionId>,
@@ -69,7 +69,7 @@ pub struct Raft<B, R> {
     /// A leader that is treated as failed for a term.
     pub(super) distrusted: Option<(Term, Slot)>,
     pub(super) suspects: Suspects,
-    pub(super) horizon: Horizon,
+    pub(super) term_limiter: Horizon,
     pub(super) may_campaign: bool,
     /// Whether the disk has space for more blocks.
     pub(super) may_append: bool,
@@ -77,15 +77,15 @@ pub struct Raft<B, R> {
     /// The number of the latest `Output::Fetch`.
     pub(super) fetches: u64,
     /// When the election timeout expires.
-    pub(super) deadline: Tick,
+    pub(super) election_deadline: Tick,
     /// How to reset `election_deadline` at the end of this step.
-    pub(super) redraw: Redraw,
+    pub(super) timer_reset: Redraw,
     /// The number of the latest campaign or pre-vote of this process.
     pub(super) round: u64,
     pub(super) executed: Report,
     /// The outputs of the current step, except the write, which is output before them.
     pub(super) effects: Vec<Output<B>>,
-    pub(super) broken: Option<Halt>,
+    pub(super) pending_halt: Option<Halt>,
     pub(super) halted: bool,
 }
 
@@ -103,14 +103,14 @@ pub(super) enum Stage {
 pub(super) enum Redraw {
     /// Keep the current deadline.
     #[default]
-    No,
+    Keep,
     /// Use a random timeout between the minimum and the maximum election timeout.
-    Fully,
+    Normal,
     /// Use a short timeout, after startup. A live leader sends a heartbeat before it expires, and a pre-vote is
     /// harmless.
-    Soon,
+    Short,
     /// Use a long timeout, after stepping down because replication stalled, so that other nodes campaign first (P-6).
-    Late,
+    Long,
 }
 
 /// The votes received in one campaign or pre-vote.
@@ -135,10 +135,10 @@ pub(super) struct Leadership {
     pub(super) transfer: Option<Transfer>,
     /// The targets of transfers that failed; empty again once every live voter is among them.
     pub(super) failed_transfers: BTreeSet<Slot>,
-    pub(super) contact_due: Tick,
-    pub(super) departure: Departure,
-    pub(super) request: Request,
-    pub(super) pace: Pace,
+    pub(super) heartbeat_due: Tick,
+    pub(super) removal: Departure,
+    pub(super) signature_request: Request,
+    pub(super) stall_detector: Pace,
 }
 
 /// A leadership transfer in progress.
@@ -146,18 +146,18 @@ pub(super) struct Leadership {
 pub(super) struct Transfer {
     pub(super) target: Slot,
     pub(super) until: Tick,
-    pub(super) told: bool,
+    pub(super) timeout_now_sent: bool,
 }
 
 /// Loads the restored blocks into the in-memory log and applies their configurations.
-fn take_back<B: Block>(log: &mut Log<B>, membership: &mut Membership, blocks: Vec<B>) -> Result<(), Halt> {
-    if !log::chained(log.base(), &blocks) {
+fn restore_blocks<B: Block>(log: &mut Log<B>, membership: &mut Membership, blocks: Vec<B>) -> Result<(), Halt> {
+    if !log::is_chain(log.base(), &blocks) {
         return Err(Halt::Invariant(
             "the restored blocks must form a chain on the restored base",
         ));
     }
     for block in blocks {
-        membership.appended(&block);
+        membership.on_append(&block);
         log.append(block);
     }
     Ok(())
@@ -184,13 +184,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
         } = restored;
         let mut log = Log::new(base, &terms);
         let mut membership = Membership::new(configuration, retired);
-        let mut broken = take_back(&mut log, &mut membership, blocks).err();
+        let mut broken = restore_blocks(&mut log, &mut membership, blocks).err();
         let committed = rules.restored_commit(commit_hint, log.tip().height);
         let commit = log.id(committed).unwrap_or_else(|| {
             broken.get_or_insert(Halt::Invariant("the commit hint must lie within the restored blocks"));
             base
         });
-        membership.settled(commit.height, slot);
+        membership.on_commit(commit.height, slot);
         let noted = watermark.filter(|noted| noted.accepted == log.tip());
         let noted_in = noted.map_or(Term::ZERO, |noted| noted.accepted_in);
         let mut raft = Self {
@@ -204,43 +204,43 @@ impl<B: Block, R: Rules> Raft<B, R> {
             vote,
             writes: Writes::new(log.tip()),
             accepted_in: log.tip().term.max(noted_in),
-            noted_in,
+            watermark_term: noted_in,
             log,
             commit,
             membership,
-            stage: Stage::Follower,
-            participation: Participation::Full,
-            memory: Memory::new(promises),
+            role_state: Stage::Follower,
+            startup: Participation::Active,
+            peer_promises: Memory::new(promises),
             signatures: Signatures::new(signed),
             sessions: BTreeMap::new(),
             leader: None,
             leader_heard: Tick(0),
             distrusted: None,
             suspects: Suspects::default(),
-            horizon: Horizon::default(),
+            term_limiter: Horizon::default(),
             may_campaign: true,
             may_append: true,
             repairs: Repairs::default(),
             fetches: 0,
-            deadline: now,
-            redraw: Redraw::No,
+            election_deadline: now,
+            timer_reset: Redraw::Keep,
             round: 0,
             executed: Report::default(),
             effects: Vec::new(),
-            broken,
+            pending_halt: broken,
             halted: false,
         };
-        raft.begin(watermark, recovering, entropy);
+        raft.begin_startup(watermark, recovering, entropy);
         raft
     }
 
     /// Appends blocks to the in-memory log and stages their write.
     pub(super) fn append(&mut self, blocks: Vec<B>) {
         for block in &blocks {
-            if !self.log.fits(block) {
+            if !self.log.can_append(block) {
                 return self.halt(Halt::Invariant("an appended block must extend the tip"));
             }
-            self.membership.appended(block);
+            self.membership.on_append(block);
             self.log.append(block.clone());
         }
         self.accepted_in = self.vote.term;
@@ -248,18 +248,18 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Removes the blocks at `from` and above, in memory and in this step's write (P5).
-    pub(super) fn cut(&mut self, from: Height) {
+    pub(super) fn truncate(&mut self, from: Height) {
         if from <= self.commit.height {
             return self.halt(Halt::Invariant(
                 "the log must not be truncated at or below the commit height",
             ));
         }
         self.log.truncate(from);
-        self.membership.truncated(from);
-        self.repairs.truncated(from);
+        self.membership.on_truncate(from);
+        self.repairs.on_truncate(from);
         let rules = &self.rules;
         let proven = |durable, below| rules.proven_after_cut(durable, below);
-        self.writes.stage_cut(from, self.log.tip(), &proven);
+        self.writes.stage_truncate(from, self.log.tip(), &proven);
         self.effects.push(Output::Truncated { from });
     }
 
@@ -272,34 +272,34 @@ impl<B: Block, R: Rules> Raft<B, R> {
             return self.halt(Halt::Invariant("a committed block must be in the log"));
         }
         self.commit = id;
-        if let Stage::Leader(lead) = &mut self.stage {
-            lead.pace.committed();
+        if let Stage::Leader(lead) = &mut self.role_state {
+            lead.stall_detector.on_commit();
         }
-        self.membership.settled(id.height, self.slot);
-        self.writes.ride_hint(id.height, self.now);
+        self.membership.on_commit(id.height, self.slot);
+        self.writes.piggyback_commit_hint(id.height, self.now);
         self.effects.push(Output::Commit { upto: id });
-        self.trim();
-        self.try_leave_recovery();
+        self.trim_log_cache();
+        self.try_finish_recovery();
     }
 
-    pub(super) fn trim(&mut self) {
+    pub(super) fn trim_log_cache(&mut self) {
         let settled = self.commit.height.min(self.writes.durable().height);
         self.log.trim(settled, self.settings.cache_bytes);
     }
 
     /// Becomes a follower in `term`, which may be the current term. `leader` is `None` if no leader is known.
-    pub(super) fn follow(&mut self, term: Term, leader: Option<Slot>) {
+    pub(super) fn become_follower(&mut self, term: Term, leader: Option<Slot>) {
         let record = self.rules.step_down(self.vote, term);
         if record != self.vote {
             self.set_vote(record);
         }
-        if let Stage::Leader(lead) = std::mem::replace(&mut self.stage, Stage::Follower) {
+        if let Stage::Leader(lead) = std::mem::replace(&mut self.role_state, Stage::Follower) {
             let tickets = lead.reads.into_tickets().filter(|_| self.rules.tells_lost_reads());
             let lost = tickets.map(|ticket| Output::ReadLost { ticket });
             self.effects.extend(lost);
         }
         self.leader = leader;
-        self.redraw = Redraw::Fully;
+        self.timer_reset = Redraw::Normal;
         self.effects.push(Output::Role(RoleChange::Follower { term, leader }));
     }
 
@@ -322,8 +322,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let Some(session) = self.sessions.get(&to).copied() else {
             return;
         };
-        let block = height.and_then(|height| self.writes.after_block(height));
-        let after = self.rules.gate(self.writes.after_vote(), block);
+        let block = height.and_then(|height| self.writes.pending_block_write(height));
+        let after = self.rules.gate(self.writes.pending_vote_write(), block);
         self.effects.push(Output::Send {
             to,
             session,
@@ -341,7 +341,10 @@ impl<B: Block, R: Rules> Raft<B, R> {
     /// may have promised more than its disk has. The write of the start number already carries it, because a recovered
     /// node acknowledges its existing blocks without another write.
     pub(super) fn watermark(&self) -> Option<Promise> {
-        let sound = matches!(self.participation, Participation::Claiming { .. } | Participation::Full);
+        let sound = matches!(
+            self.startup,
+            Participation::RecordingStart { .. } | Participation::Active
+        );
         sound.then(|| Promise {
             start: self.start,
             vote: self.vote.term,
@@ -358,6 +361,6 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Halts the engine permanently at the end of this step, after a violated invariant or a failed write (P9).
     pub(super) fn halt(&mut self, halt: Halt) {
-        self.broken.get_or_insert(halt);
+        self.pending_halt.get_or_insert(halt);
     }
 }

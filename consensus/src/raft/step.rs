@@ -24,30 +24,30 @@ impl<B: Block, R: Rules> Engine for Raft<B, R> {
             return;
         }
         self.now = self.now.max(now);
-        if self.broken.is_none() {
+        if self.pending_halt.is_none() {
             self.dispatch(input);
         }
-        if let Some(halt) = self.broken.take() {
+        if let Some(halt) = self.pending_halt.take() {
             self.halted = true;
             self.effects.clear();
             out.push(Output::Halt(halt));
             return;
         }
-        let redraw = std::mem::take(&mut self.redraw);
-        self.draw_deadline(redraw, entropy);
+        let redraw = std::mem::take(&mut self.timer_reset);
+        self.reset_election_timer(redraw, entropy);
         let watermark = self.watermark();
         out.extend(
             self.writes
-                .seal(&self.rules, self.now, self.settings.election_max_ms, watermark),
+                .take_write(&self.rules, self.now, self.settings.election_max_ms, watermark),
         );
         out.append(&mut self.effects);
     }
 
     fn link_is_busy(&mut self, now: Tick, peer: Slot) {
-        if let Stage::Leader(lead) = &mut self.stage
+        if let Stage::Leader(lead) = &mut self.role_state
             && let Some(peer) = lead.progress.get_mut(&peer)
         {
-            peer.link_is_busy(now, self.settings.stall_ms);
+            peer.on_link_busy(now, self.settings.stall_ms);
         }
     }
 
@@ -67,10 +67,13 @@ impl<B: Block, R: Rules> Engine for Raft<B, R> {
     }
 
     fn proposal(&self) -> Option<Proposal> {
-        let Stage::Leader(lead) = &self.stage else { return None };
+        let Stage::Leader(lead) = &self.role_state else {
+            return None;
+        };
         let uncommitted = self.log.bytes_above(self.commit.height);
         let waits = self.rules.is_full(uncommitted, self.settings.uncommitted_bytes) || lead.transfer.is_some();
-        let takes = self.rules.takes_blocks(self.may_append) && self.rules.proposes(self.membership.votes(self.slot));
+        let takes =
+            self.rules.takes_blocks(self.may_append) && self.rules.proposes(self.membership.is_voter(self.slot));
         if self.halted || !takes || (lead.opened && waits) {
             return None;
         }
@@ -80,7 +83,7 @@ impl<B: Block, R: Rules> Engine for Raft<B, R> {
             parent: self.log.tip(),
             opening,
             membership: self.membership.height(),
-            change: if opening { Change::None } else { self.change() },
+            change: if opening { Change::None } else { self.allowed_change() },
         })
     }
 
@@ -91,26 +94,26 @@ impl<B: Block, R: Rules> Engine for Raft<B, R> {
 
 impl<B: Block, R: Rules> Raft<B, R> {
     fn role(&self) -> Role {
-        match (&self.participation, &self.stage) {
-            (Participation::Waiting(_) | Participation::Claiming { recovered: false, .. }, _) => Role::Waiting,
-            (Participation::Recovering(_) | Participation::Claiming { .. }, _) => Role::Recovering,
-            (Participation::Full, Stage::Follower) if self.membership.retired().is_some() => Role::Retired,
-            (Participation::Full, Stage::Follower) => Role::Follower,
-            (Participation::Full, Stage::PreCandidate(_)) => Role::PreCandidate,
-            (Participation::Full, Stage::Candidate(_)) => Role::Candidate,
-            (Participation::Full, Stage::Leader(_)) => Role::Leader,
+        match (&self.startup, &self.role_state) {
+            (Participation::Waiting(_) | Participation::RecordingStart { recovered: false, .. }, _) => Role::Waiting,
+            (Participation::Recovering(_) | Participation::RecordingStart { .. }, _) => Role::Recovering,
+            (Participation::Active, Stage::Follower) if self.membership.retired().is_some() => Role::Retired,
+            (Participation::Active, Stage::Follower) => Role::Follower,
+            (Participation::Active, Stage::PreCandidate(_)) => Role::PreCandidate,
+            (Participation::Active, Stage::Candidate(_)) => Role::Candidate,
+            (Participation::Active, Stage::Leader(_)) => Role::Leader,
         }
     }
 
     fn peers(&self) -> BTreeMap<Slot, PeerStatus> {
-        let Stage::Leader(lead) = &self.stage else {
+        let Stage::Leader(lead) = &self.role_state else {
             return BTreeMap::new();
         };
         let status = |peer: &Progress| PeerStatus {
             matched: peer.matched_height(),
             next: peer.next,
             in_flight: peer.bytes_in_flight(),
-            active: self.now.since(peer.heard) < self.settings.election_max_ms,
+            active: self.now.since(peer.last_response) < self.settings.election_max_ms,
             near_since: peer.near_since,
             executed: peer.executed,
         };
@@ -119,111 +122,111 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     fn dispatch(&mut self, input: Input<B>) {
         match input {
-            Input::Tick => self.tick(),
-            Input::PeerUp { peer, session } => self.peer_up(peer, session),
-            Input::PeerDown { peer, session } => self.peer_down(peer, session),
+            Input::Tick => self.on_tick(),
+            Input::PeerUp { peer, session } => self.on_peer_up(peer, session),
+            Input::PeerDown { peer, session } => self.on_peer_down(peer, session),
             Input::Receive { from, session, message } => {
                 if self.rules.is_live(self.sessions.get(&from).copied(), session) {
-                    self.receive(from, message);
+                    self.on_message(from, message);
                 }
             }
-            Input::Propose { block, awaited_by } => self.propose(block, &awaited_by),
-            Input::Persisted { seq } => self.persisted(seq),
+            Input::Propose { block, awaited_by } => self.on_propose(block, &awaited_by),
+            Input::Persisted { seq } => self.on_persisted(seq),
             Input::PersistFailed { .. } if self.rules.stops_at_failed_write() => self.halt(Halt::WriteFailed),
             Input::PersistFailed { .. } => {}
             Input::Loaded {
                 fetch,
                 previous,
                 blocks,
-            } => self.loaded(fetch, previous, blocks),
-            Input::Damaged { height, hash } => self.damaged(height, hash),
+            } => self.on_loaded(fetch, previous, blocks),
+            Input::Damaged { height, hash } => self.on_corrupt_block(height, hash),
             Input::Executed { report } => self.executed = report,
-            Input::Read { ticket } => self.read(ticket),
-            Input::Transfer { to } => self.transfer(to),
-            Input::Certify => self.certify(),
-            Input::Certified { height } => self.certified(height),
-            Input::Distrust { leader } => self.distrust(leader),
+            Input::Read { ticket } => self.on_read(ticket),
+            Input::Transfer { to } => self.begin_transfer(to),
+            Input::Certify => self.on_certify(),
+            Input::Certified { height } => self.on_certified(height),
+            Input::Distrust { leader } => self.distrust_leader(leader),
             Input::MayCampaign(may) => {
                 self.may_campaign = may;
-                self.keep_standing();
+                self.abort_campaign_if_ineligible();
             }
             Input::MayAppend(may) => {
                 self.may_append = may;
-                self.keep_standing();
+                self.abort_campaign_if_ineligible();
             }
         }
     }
 
-    fn receive(&mut self, from: Slot, message: Message<B>) {
-        if !self.hears(from, &message) {
+    fn on_message(&mut self, from: Slot, message: Message<B>) {
+        if !self.is_term_plausible(from, &message) {
             return;
         }
         match message {
-            Message::Hello(hello) => return self.hello(from, &hello),
-            Message::Welcome(welcome) => return self.welcome(from, &welcome),
-            Message::Want(want) => return self.want(from, want),
-            Message::Found(found) => return self.found(found),
-            _ if self.is_waiting() && !self.takes_part() => return,
+            Message::Hello(hello) => return self.on_hello(from, &hello),
+            Message::Welcome(welcome) => return self.on_welcome(from, &welcome),
+            Message::Want(want) => return self.on_repair_request(from, want),
+            Message::Found(found) => return self.on_repair_response(found),
+            _ if self.is_waiting() && !self.is_active() => return,
             _ => {}
         }
         match message {
-            Message::Append(append) => self.receive_append(from, &append),
-            Message::Accepted(accepted) => self.accepted(from, &accepted),
-            Message::Rejected(rejected) => self.rejected(from, &rejected),
-            Message::PreVote(request) => self.pre_vote(from, &request),
-            Message::PreVoteAnswer(answer) => self.pre_vote_answer(from, &answer),
-            Message::RequestVote(request) => self.request_vote(from, &request),
-            Message::VoteAnswer(answer) => self.vote_answer(from, answer),
-            Message::TimeoutNow(order) => self.timeout_now(from, &order),
+            Message::Append(append) => self.on_append(from, &append),
+            Message::Accepted(accepted) => self.on_append_ack(from, &accepted),
+            Message::Rejected(rejected) => self.on_append_rejection(from, &rejected),
+            Message::PreVote(request) => self.on_pre_vote(from, &request),
+            Message::PreVoteAnswer(answer) => self.on_pre_vote_response(from, &answer),
+            Message::RequestVote(request) => self.on_vote_request(from, &request),
+            Message::VoteAnswer(answer) => self.on_vote_response(from, answer),
+            Message::TimeoutNow(order) => self.on_timeout_now(from, &order),
             Message::Hello(_) | Message::Welcome(_) | Message::Want(_) | Message::Found(_) => {}
         }
     }
 
-    fn tick(&mut self) {
-        self.ask_for_damaged();
-        self.hello_tick();
-        match &self.stage {
-            Stage::Leader(_) => self.leader_tick(),
+    fn on_tick(&mut self) {
+        self.request_repairs();
+        self.tick_handshake();
+        match &self.role_state {
+            Stage::Leader(_) => self.tick_leader(),
             Stage::Follower | Stage::PreCandidate(_) | Stage::Candidate(_) => {
-                if self.now >= self.deadline && !self.is_waiting() {
-                    self.ask_for_pre_votes();
+                if self.now >= self.election_deadline && !self.is_waiting() {
+                    self.start_pre_vote();
                 }
             }
         }
     }
 
-    fn peer_up(&mut self, peer: Slot, session: SessionId) {
+    fn on_peer_up(&mut self, peer: Slot, session: SessionId) {
         if peer == self.slot || self.sessions.get(&peer).is_some_and(|known| *known >= session) {
             return;
         }
         self.sessions.insert(peer, session);
-        self.greet(peer);
-        self.resume(peer);
+        self.send_hello(peer);
+        self.restart_replication(peer);
     }
 
-    fn peer_down(&mut self, peer: Slot, session: SessionId) {
+    fn on_peer_down(&mut self, peer: Slot, session: SessionId) {
         if self.sessions.get(&peer) == Some(&session) {
             self.sessions.remove(&peer);
         }
     }
 
-    fn persisted(&mut self, seq: PersistSeq) {
+    fn on_persisted(&mut self, seq: PersistSeq) {
         if let Err(halt) = self.writes.complete(seq) {
             return self.halt(halt);
         }
-        self.try_take_part();
-        self.own_vote_is_durable();
-        self.try_leave_recovery();
+        self.try_activate();
+        self.count_own_vote();
+        self.try_finish_recovery();
         self.try_commit();
-        self.trim();
+        self.trim_log_cache();
     }
 
     /// Treats the current leader as failed for the rest of the term, because it has misbehaved.
-    pub(super) fn distrust(&mut self, leader: Slot) {
+    pub(super) fn distrust_leader(&mut self, leader: Slot) {
         if leader == self.slot || self.leader != Some(leader) {
             return;
         }
         self.distrusted = Some((self.vote.term, leader));
-        self.follow(self.vote.term, None);
+        self.become_follower(self.vote.term, None);
     }
 }

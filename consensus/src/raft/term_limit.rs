@@ -16,7 +16,7 @@ use crate::message::Message;
 use crate::quorum;
 
 /// The largest increase that one peer can cause. It exceeds a year of 100 elections or restarts per second.
-const LEAP: u64 = 1 << 32;
+const MAX_JUMP: u64 = 1 << 32;
 
 /// The highest values beyond the jump limit that each peer has reported: its own term, and this node's start number.
 #[derive(Clone, Debug, Default)]
@@ -27,37 +27,42 @@ pub(crate) struct Horizon {
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Whether the terms in `message` are plausible. The caller drops the message otherwise.
-    pub(super) fn hears(&mut self, from: Slot, message: &Message<B>) -> bool {
-        let (own, asked) = terms(message);
-        let near = self.vote.term.plus(LEAP);
+    pub(super) fn is_term_plausible(&mut self, from: Slot, message: &Message<B>) -> bool {
+        let (own, asked) = message_terms(message);
+        let near = self.vote.term.plus(MAX_JUMP);
         if own > near {
-            let said = self.horizon.terms.entry(from).or_default();
+            let said = self.term_limiter.terms.entry(from).or_default();
             *said = own.max(*said);
         }
         let others = self.membership.other_voters(self.slot).into_iter().collect();
-        let far = |slot: Slot| self.horizon.terms.get(&slot).is_some_and(|said| *said >= asked);
-        self.rules.hears_term(asked, near, quorum::majority(&others, far))
+        let far = |slot: Slot| self.term_limiter.terms.get(&slot).is_some_and(|said| *said >= asked);
+        self.rules.hears_term(asked, near, quorum::is_majority(&others, far))
     }
 
     /// Whether it is plausible that this node once had the start number `remembered`, as `from` reports. The node
     /// continues above any number that it accepts, and once the numbers are exhausted it can no longer detect an old
     /// copy of its disk (D-10).
-    pub(super) fn hears_start(&mut self, from: Slot, remembered: u64) -> bool {
-        let near = self.start.saturating_add(LEAP);
+    pub(super) fn is_start_plausible(&mut self, from: Slot, remembered: u64) -> bool {
+        let near = self.start.saturating_add(MAX_JUMP);
         if remembered > near {
-            let said = self.horizon.starts.entry(from).or_default();
+            let said = self.term_limiter.starts.entry(from).or_default();
             *said = remembered.max(*said);
         }
         let others = self.membership.other_voters(self.slot).into_iter().collect();
-        let far = |slot: Slot| self.horizon.starts.get(&slot).is_some_and(|said| *said >= remembered);
-        let named = quorum::majority(&others, far);
+        let far = |slot: Slot| {
+            self.term_limiter
+                .starts
+                .get(&slot)
+                .is_some_and(|said| *said >= remembered)
+        };
+        let named = quorum::is_majority(&others, far);
         self.rules.hears_start(remembered, near, named)
     }
 }
 
 /// Returns the term that the sender is in or campaigns for, and the highest term to which the message can move the
 /// receiver.
-fn terms<B: Block>(message: &Message<B>) -> (Term, Term) {
+fn message_terms<B: Block>(message: &Message<B>) -> (Term, Term) {
     let term = match message {
         Message::Append(append) => append.term,
         Message::Accepted(accepted) => accepted.term,

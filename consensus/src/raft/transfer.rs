@@ -14,8 +14,10 @@ use crate::output::Class;
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Starts a transfer to `to`, or to the most up-to-date voter that is responding. Does nothing if a transfer is
     /// running: restarting it on every request could block proposals forever (V-12).
-    pub(super) fn transfer(&mut self, to: Option<Slot>) {
-        let Stage::Leader(lead) = &mut self.stage else { return };
+    pub(super) fn begin_transfer(&mut self, to: Option<Slot>) {
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         // The requested target is already the leader.
         if to == Some(self.slot) {
             return;
@@ -27,7 +29,7 @@ impl<B: Block, R: Rules> Raft<B, R> {
         let live: Vec<(Slot, Height)> = lead
             .progress
             .iter()
-            .filter(|(slot, peer)| self.membership.votes(**slot) && self.now.since(peer.heard) < patience)
+            .filter(|(slot, peer)| self.membership.is_voter(**slot) && self.now.since(peer.last_response) < patience)
             .map(|(slot, peer)| (*slot, peer.matched_height()))
             .collect();
         let failed = &mut lead.failed_transfers;
@@ -38,20 +40,22 @@ impl<B: Block, R: Rules> Raft<B, R> {
             .into_iter()
             .max_by_key(|(slot, matched)| (!failed.contains(slot), *matched, std::cmp::Reverse(*slot)))
             .map(|(slot, _)| slot);
-        let target = to.filter(|slot| self.membership.votes(*slot)).or(best);
+        let target = to.filter(|slot| self.membership.is_voter(*slot)).or(best);
         if let Some(target) = target {
             lead.transfer = Some(Transfer {
                 target,
                 until: self.now.plus(patience),
-                told: false,
+                timeout_now_sent: false,
             });
-            self.try_hand_over();
+            self.try_send_timeout_now();
         }
     }
 
     /// Abandons a transfer that has timed out. Later transfers try all other targets first.
     pub(super) fn expire_transfer(&mut self) {
-        let Stage::Leader(lead) = &mut self.stage else { return };
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
         let (now, rules) = (self.now, &self.rules);
         let expired = |transfer: &mut Transfer| rules.gives_up_transfer(now >= transfer.until);
         if let Some(transfer) = lead.transfer.take_if(expired) {
@@ -63,10 +67,12 @@ impl<B: Block, R: Rules> Raft<B, R> {
     }
 
     /// Sends `TimeoutNow` once the transfer's target has the whole log.
-    pub(super) fn try_hand_over(&mut self) {
+    pub(super) fn try_send_timeout_now(&mut self) {
         let term = self.vote.term;
-        let Stage::Leader(lead) = &mut self.stage else { return };
-        let Some(transfer) = lead.transfer.as_mut().filter(|transfer| !transfer.told) else {
+        let Stage::Leader(lead) = &mut self.role_state else {
+            return;
+        };
+        let Some(transfer) = lead.transfer.as_mut().filter(|transfer| !transfer.timeout_now_sent) else {
             return;
         };
         let target = transfer.target;
@@ -75,16 +81,16 @@ impl<B: Block, R: Rules> Raft<B, R> {
             .get(&target)
             .is_some_and(|peer| peer.matched == Some(self.log.tip()));
         if caught_up {
-            transfer.told = true;
+            transfer.timeout_now_sent = true;
             self.send(target, Class::Control, Message::TimeoutNow(TimeoutNow { term, target }));
         }
     }
 
     /// Campaigns immediately, without a pre-vote, if the current leader requests it.
-    pub(super) fn timeout_now(&mut self, from: Slot, order: &TimeoutNow) {
+    pub(super) fn on_timeout_now(&mut self, from: Slot, order: &TimeoutNow) {
         let by_leader = self.leader == Some(from);
         let valid = self.rules.obeys_order(order.term, self.vote.term, by_leader) && order.target == self.slot;
-        if valid && matches!(self.stage, Stage::Follower) {
+        if valid && matches!(self.role_state, Stage::Follower) {
             self.campaign(true);
         }
     }

@@ -16,29 +16,29 @@ use crate::output::{Class, Evidence, Output, VoteRecord};
 
 impl<B: Block, R: Rules> Raft<B, R> {
     /// Responds to a pre-vote without changing this node's term or vote.
-    pub(super) fn pre_vote(&mut self, from: Slot, request: &VoteRequest) {
-        self.see_off(from, request);
-        let granted = self.would_grant(from, request) && !self.keeps_to_leader(from, request);
+    pub(super) fn on_pre_vote(&mut self, from: Slot, request: &VoteRequest) {
+        self.notify_removed_candidate(from, request);
+        let granted = self.would_grant(from, request) && !self.has_live_leader(from, request);
         // A grant carries the requested term. A rejection carries the local term, so that a stale node learns it (V-7).
         let refusal = self.rules.refusal_names(self.vote.term, request.term);
         let term = if granted { request.term } else { refusal };
         self.send(
             from,
             Class::Control,
-            Message::PreVoteAnswer(answer(request, term, granted)),
+            Message::PreVoteAnswer(vote_response(request, term, granted)),
         );
     }
 
     /// Responds to a vote request, and records the vote if it is granted.
-    pub(super) fn request_vote(&mut self, from: Slot, request: &VoteRequest) {
-        self.remember_vote(from, request.term);
-        if self.keeps_to_leader(from, request) || !self.takes_part() {
+    pub(super) fn on_vote_request(&mut self, from: Slot, request: &VoteRequest) {
+        self.record_peer_vote(from, request.term);
+        if self.has_live_leader(from, request) || !self.is_active() {
             // Keep the term, so that a node that was partitioned cannot depose a working leader (V-10).
-            return self.answer_vote(from, request, false);
+            return self.send_vote_response(from, request, false);
         }
         let granted = self.would_grant(from, request);
         if request.term > self.vote.term {
-            self.follow(request.term, None);
+            self.become_follower(request.term, None);
         }
         if granted {
             let record = VoteRecord {
@@ -48,13 +48,13 @@ impl<B: Block, R: Rules> Raft<B, R> {
             if record != self.vote {
                 self.set_vote(record);
             }
-            self.redraw = Redraw::Fully;
+            self.timer_reset = Redraw::Normal;
         }
-        self.answer_vote(from, request, granted);
+        self.send_vote_response(from, request, granted);
     }
 
-    fn answer_vote(&mut self, to: Slot, request: &VoteRequest, granted: bool) {
-        let answer = answer(request, self.vote.term, granted);
+    fn send_vote_response(&mut self, to: Slot, request: &VoteRequest, granted: bool) {
+        let answer = vote_response(request, self.vote.term, granted);
         self.send(to, Class::Control, Message::VoteAnswer(answer));
     }
 
@@ -62,8 +62,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
     fn would_grant(&mut self, from: Slot, request: &VoteRequest) -> bool {
         let own = self.rules.weighed(self.log.tip(), self.writes.durable());
         let last = request.last;
-        self.contradiction(from, last);
-        self.takes_part()
+        self.detect_conflict(from, last);
+        self.is_active()
             && request.term > Term::ZERO
             && self.rules.vote_is_free(self.vote, request.term, from)
             && self.rules.up_to_date(last, own)
@@ -72,8 +72,8 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// Whether leader stickiness rejects this request. It does not apply to a request from the presumed leader itself,
     /// which has stepped down (V-8).
-    fn keeps_to_leader(&self, from: Slot, request: &VoteRequest) -> bool {
-        let silence = match (&self.stage, self.leader) {
+    fn has_live_leader(&self, from: Slot, request: &VoteRequest) -> bool {
+        let silence = match (&self.role_state, self.leader) {
             (Stage::Leader(_), _) => 0,
             (_, Some(leader)) if leader != from => self.now.since(self.leader_heard),
             _ => return false,
@@ -84,20 +84,20 @@ impl<B: Block, R: Rules> Raft<B, R> {
 
     /// If `shown` conflicts with a local block of the same height and term, reports the evidence once and denies votes
     /// to the peer `by` for a while (H-1).
-    pub(super) fn contradiction(&mut self, by: Slot, shown: BlockId) {
+    pub(super) fn detect_conflict(&mut self, by: Slot, shown: BlockId) {
         let Some(held) = self.log.id(shown.height) else { return };
         if held.term != shown.term || held.hash == shown.hash {
             return;
         }
         let evidence = Evidence { held, shown, by };
         let first_ms = self.settings.election_max_ms;
-        if self.suspects.note(&self.rules, &evidence, self.now, first_ms) {
+        if self.suspects.record(&self.rules, &evidence, self.now, first_ms) {
             self.effects.push(Output::Evidence(evidence));
         }
     }
 }
 
-fn answer(request: &VoteRequest, term: Term, granted: bool) -> VoteAnswer {
+fn vote_response(request: &VoteRequest, term: Term, granted: bool) -> VoteAnswer {
     VoteAnswer {
         term,
         round: request.round,

@@ -26,25 +26,25 @@ impl SimulatedBlock {
     /// Block 0 of every simulated network.
     #[must_use]
     pub fn genesis() -> Self {
-        Self::make(Height::ZERO, Term::ZERO, Hash::ZERO, false, 1, 0, None)
+        Self::from_fields(Height::ZERO, Term::ZERO, Hash::ZERO, false, 1, 0, None)
     }
 
     /// An ordinary block on `parent`.
     #[must_use]
     pub fn child(parent: BlockId, term: Term, size: u64, payload: u64) -> Self {
-        Self::make(parent.height.next(), term, parent.hash, false, size, payload, None)
+        Self::from_fields(parent.height.next(), term, parent.hash, false, size, payload, None)
     }
 
     /// An opening block on `parent`.
     #[must_use]
     pub fn opening(parent: BlockId, term: Term) -> Self {
-        Self::make(parent.height.next(), term, parent.hash, true, 1, 0, None)
+        Self::from_fields(parent.height.next(), term, parent.hash, true, 1, 0, None)
     }
 
     /// A membership block on `parent`.
     #[must_use]
     pub fn membership(parent: BlockId, term: Term, configuration: Configuration) -> Self {
-        Self::make(
+        Self::from_fields(
             parent.height.next(),
             term,
             parent.hash,
@@ -57,10 +57,10 @@ impl SimulatedBlock {
 
     /// Whether the block's hash matches its contents.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn has_valid_hash(&self) -> bool {
         let (height, term) = (self.id.height, self.id.term);
         let members = self.configuration.clone();
-        Self::make(
+        Self::from_fields(
             height,
             term,
             self.previous,
@@ -72,7 +72,7 @@ impl SimulatedBlock {
         .id == self.id
     }
 
-    fn make(
+    fn from_fields(
         height: Height,
         term: Term,
         previous: Hash,

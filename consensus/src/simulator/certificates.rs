@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
-use super::engine_disk::{EngineDisk, place};
+use super::engine_disk::{EngineDisk, height_index};
 use crate::block::Configuration;
 use crate::engine::{Change, Proposal};
 use crate::input::PersistSeq;
 use crate::quorum;
 
 /// The number of distinct signed statements that a host keeps. The oldest are dropped.
-const MOST_KEPT: usize = 16;
+const MAX_STATEMENTS: usize = 16;
 
 /// The content of a commit signature: the voter has stored this block durably.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,12 +35,12 @@ pub(super) struct Certificates {
     /// This node's own signatures whose writes are not complete yet.
     own: Vec<(PersistSeq, Statement)>,
     /// The highest certified height that has been reported to the engine.
-    told: Height,
+    reported_height: Height,
 }
 
 impl Certificates {
     /// Records a request to change the membership to `next`.
-    pub(super) fn want(&mut self, next: Configuration) {
+    pub(super) fn request_change(&mut self, next: Configuration) {
         self.wanted = Some(next);
     }
 
@@ -48,43 +48,43 @@ impl Certificates {
     pub(super) fn sign(&mut self, own: Slot, after: Option<PersistSeq>, statement: Statement) {
         match after {
             Some(seq) => self.own.push((seq, statement)),
-            None => self.gather(own, statement),
+            None => self.add_signature(own, statement),
         }
     }
 
     /// Counts the local signatures that were waiting for writes up to `seq`.
-    pub(super) fn written(&mut self, own: Slot, seq: PersistSeq) {
+    pub(super) fn on_written(&mut self, own: Slot, seq: PersistSeq) {
         for (after, statement) in std::mem::take(&mut self.own) {
             self.sign(own, Some(after).filter(|after| *after > seq), statement);
         }
     }
 
     /// Records a signature by `from`.
-    pub(super) fn gather(&mut self, from: Slot, statement: Statement) {
+    pub(super) fn add_signature(&mut self, from: Slot, statement: Statement) {
         self.signed.entry(statement).or_default().insert(from);
-        while self.signed.len() > MOST_KEPT {
+        while self.signed.len() > MAX_STATEMENTS {
             self.signed.pop_first();
         }
     }
 
     /// Returns the highest certified height, if it has advanced since the last call. `founders` is the genesis
     /// configuration.
-    pub(super) fn news(&mut self, disk: &EngineDisk, founders: &Configuration) -> Option<Height> {
+    pub(super) fn take_certified_height(&mut self, disk: &EngineDisk, founders: &Configuration) -> Option<Height> {
         let later = self
             .signed
             .iter()
-            .filter(|(statement, _)| statement.block.height > self.told);
+            .filter(|(statement, _)| statement.block.height > self.reported_height);
         let whole = later.filter(|(statement, signers)| {
             let members = disk.configuration(statement.membership).unwrap_or(founders);
-            suffices(statement, signers, members, disk)
+            is_certified(statement, signers, members, disk)
         });
         let height = whole.map(|(statement, _)| statement.block.height).max()?;
-        self.told = height;
+        self.reported_height = height;
         Some(height)
     }
 
     /// The configuration to propose at `place`, if a membership block is due. `founders` is the genesis configuration.
-    pub(super) fn next(
+    pub(super) fn next_configuration(
         &mut self,
         place: &Proposal,
         disk: &EngineDisk,
@@ -97,22 +97,29 @@ impl Certificates {
                 outgoing: now.voters.clone(),
                 ..next
             }),
-            Change::Final => self.covers(place.membership, now, disk).then(|| Configuration {
-                outgoing: BTreeSet::new(),
-                ..now.clone()
-            }),
+            Change::Final => self
+                .is_joint_certified(place.membership, now, disk)
+                .then(|| Configuration {
+                    outgoing: BTreeSet::new(),
+                    ..now.clone()
+                }),
         }
     }
 
-    fn covers(&self, joint: Height, members: &Configuration, disk: &EngineDisk) -> bool {
+    fn is_joint_certified(&self, joint: Height, members: &Configuration, disk: &EngineDisk) -> bool {
         let mut signed = self.signed.iter();
-        signed.any(|(statement, signers)| statement.membership == joint && suffices(statement, signers, members, disk))
+        signed.any(|(statement, signers)| {
+            statement.membership == joint && is_certified(statement, signers, members, disk)
+        })
     }
 }
 
 /// Whether `signers` are a quorum of `members`, and signed a block of the local log in that block's own term.
-fn suffices(statement: &Statement, signers: &BTreeSet<Slot>, members: &Configuration, disk: &EngineDisk) -> bool {
+fn is_certified(statement: &Statement, signers: &BTreeSet<Slot>, members: &Configuration, disk: &EngineDisk) -> bool {
     let block = statement.block;
-    let stands = disk.links.get(place(block.height)).is_some_and(|link| link.id == block);
-    stands && block.term == statement.view && quorum::reached(members, |slot| signers.contains(&slot))
+    let stands = disk
+        .links
+        .get(height_index(block.height))
+        .is_some_and(|link| link.id == block);
+    stands && block.term == statement.view && quorum::is_quorum(members, |slot| signers.contains(&slot))
 }

@@ -29,7 +29,7 @@ impl Clock {
     }
 
     /// Sets the clock's speed from `now` on, in thousandths of real speed.
-    pub(super) fn run_at(&mut self, now: u64, rate: u64) {
+    pub(super) fn set_rate(&mut self, now: u64, rate: u64) {
         *self = Self {
             since: now,
             shown: self.read(now).0,

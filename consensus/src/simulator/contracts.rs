@@ -45,7 +45,7 @@ pub(super) struct Duties {
     leading: leader::Leading,
     stored: storage::Stored,
     /// The first violation found.
-    broken: Option<Violation>,
+    first_violation: Option<Violation>,
 }
 
 /// Omits the state that only observes the engine. The model checker compares hosts by their `Debug` output, and must
@@ -102,7 +102,7 @@ struct Step<'a> {
 
 impl Step<'_> {
     /// The log operations that the step writes, in order.
-    fn written(&self) -> impl Iterator<Item = &LogOperation<SimulatedBlock>> {
+    fn log_operations(&self) -> impl Iterator<Item = &LogOperation<SimulatedBlock>> {
         let writes = self.outputs.iter().filter_map(|output| match output {
             Output::Persist { operations, .. } => Some(operations),
             _ => None,
@@ -111,7 +111,7 @@ impl Step<'_> {
     }
 
     /// The messages that the step sends, with their receivers.
-    fn said(&self) -> impl Iterator<Item = (Slot, &Message<SimulatedBlock>)> {
+    fn sent_messages(&self) -> impl Iterator<Item = (Slot, &Message<SimulatedBlock>)> {
         self.outputs.iter().filter_map(|output| match output {
             Output::Send { to, message, .. } => Some((*to, message)),
             _ => None,
@@ -138,23 +138,23 @@ impl Duties {
             starts: startup::Starts::new(disk.recovering.is_some()),
             leading: leader::Leading::default(),
             stored: storage::Stored::new(disk.signed),
-            broken: None,
+            first_violation: None,
         }
     }
 
     /// Records an event before the host processes it.
-    pub(super) fn told<M>(&mut self, event: &Event<M>) {
-        self.host.told(event);
+    pub(super) fn on_event<M>(&mut self, event: &Event<M>) {
+        self.host.on_event(event);
     }
 
     /// Checks a proposal that the engine offers.
-    pub(super) fn asked(&mut self, place: &Proposal) {
-        let verdict = self.host.asked(place);
-        self.judge(verdict);
+    pub(super) fn on_proposal(&mut self, place: &Proposal) {
+        let verdict = self.host.check_proposal(place);
+        self.record_result(verdict);
     }
 
     /// Records and summarises an input before the engine receives it.
-    pub(super) fn cause(
+    pub(super) fn on_input(
         &mut self,
         input: &Input<SimulatedBlock>,
         engine: &impl Engine<Block = SimulatedBlock>,
@@ -172,7 +172,7 @@ impl Duties {
                 Cause::Other
             }
             Input::Loaded { blocks, .. } => {
-                self.host.sends(blocks);
+                self.host.record_block_sizes(blocks);
                 Cause::Loaded
             }
             Input::Damaged { height, hash } => {
@@ -204,7 +204,7 @@ impl Duties {
     }
 
     /// Checks a completed step. `after` is the engine's new status, and `takes` is whether it now accepts proposals.
-    pub(super) fn stepped(
+    pub(super) fn on_step(
         &mut self,
         now: Tick,
         cause: &Cause,
@@ -215,7 +215,9 @@ impl Duties {
         let before = std::mem::replace(&mut self.status, after);
         for output in outputs {
             match output {
-                Output::Persist { operations, .. } => operations.iter().for_each(|done| self.follow_members(done)),
+                Output::Persist { operations, .. } => {
+                    operations.iter().for_each(|done| self.track_configurations(done))
+                }
                 Output::Send {
                     message: Message::Hello(hello),
                     ..
@@ -237,16 +239,16 @@ impl Duties {
             members,
             sessions: &self.sessions,
         };
-        let verdict = (self.host.judge(&step))
-            .and_then(|()| responses::judge(&step))
-            .and_then(|()| self.votes.judge(&step))
-            .and_then(|()| self.starts.judge(&step))
-            .and_then(|()| self.leading.judge(&step, takes, self.host.full))
-            .and_then(|()| self.stored.judge(&step));
-        self.judge(verdict);
+        let verdict = (self.host.check_step(&step))
+            .and_then(|()| responses::check_responses(&step))
+            .and_then(|()| self.votes.check_step(&step))
+            .and_then(|()| self.starts.check_step(&step))
+            .and_then(|()| self.leading.check_step(&step, takes, self.host.full))
+            .and_then(|()| self.stored.check_step(&step));
+        self.record_result(verdict);
     }
 
-    fn follow_members(&mut self, done: &LogOperation<SimulatedBlock>) {
+    fn track_configurations(&mut self, done: &LogOperation<SimulatedBlock>) {
         match done {
             LogOperation::Truncate { from } => self.members.retain(|(height, _)| height < from),
             LogOperation::Append(blocks) => {
@@ -258,19 +260,19 @@ impl Duties {
     }
 
     /// Runs the final checks for an event, and returns the first violation since the last call.
-    pub(super) fn broken(&mut self) -> Option<Violation> {
-        let verdict = self.host.rests(&self.status, self.settings.window_bytes);
-        self.judge(verdict);
-        self.broken.take()
+    pub(super) fn first_violation(&mut self) -> Option<Violation> {
+        let verdict = self.host.check_after_event(&self.status, self.settings.window_bytes);
+        self.record_result(verdict);
+        self.first_violation.take()
     }
 
-    fn judge(&mut self, verdict: Verdict) {
+    fn record_result(&mut self, verdict: Verdict) {
         if let Err(violation) = verdict {
-            self.broken.get_or_insert(violation);
+            self.first_violation.get_or_insert(violation);
         }
     }
 }
 
-fn broken(invariant: &'static str, detail: String) -> Verdict {
+fn contract_violation(invariant: &'static str, detail: String) -> Verdict {
     Err(Violation { invariant, detail })
 }

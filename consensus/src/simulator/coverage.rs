@@ -125,14 +125,14 @@ impl Sight {
 /// The faults and situations that one or more runs have covered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
-    struck: BTreeMap<Fault, [u64; 8]>,
-    sights: BTreeMap<Sight, u64>,
+    faults: BTreeMap<Fault, [u64; 8]>,
+    marks: BTreeMap<Sight, u64>,
 }
 
 impl Coverage {
     /// Counts a fault that hit a node in `role`, or a node that was down if `None`.
-    pub fn strike(&mut self, fault: Fault, role: Option<Role>) {
-        let counts = self.struck.entry(fault).or_default();
+    pub fn record_fault(&mut self, fault: Fault, role: Option<Role>) {
+        let counts = self.faults.entry(fault).or_default();
         let place = ROLES.iter().position(|(other, _)| *other == role);
         if let Some(count) = place.and_then(|place| counts.get_mut(place)) {
             *count = count.saturating_add(1);
@@ -140,21 +140,21 @@ impl Coverage {
     }
 
     /// Counts one occurrence of a situation.
-    pub fn see(&mut self, sight: Sight) {
-        let count = self.sights.entry(sight).or_default();
+    pub fn record_mark(&mut self, sight: Sight) {
+        let count = self.marks.entry(sight).or_default();
         *count = count.saturating_add(1);
     }
 
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
-        for (fault, counts) in &other.struck {
-            let own = self.struck.entry(*fault).or_default();
+        for (fault, counts) in &other.faults {
+            let own = self.faults.entry(*fault).or_default();
             for (own, count) in own.iter_mut().zip(counts) {
                 *own = own.saturating_add(*count);
             }
         }
-        for (sight, count) in &other.sights {
-            let own = self.sights.entry(*sight).or_default();
+        for (sight, count) in &other.marks {
+            let own = self.marks.entry(*sight).or_default();
             *own = own.saturating_add(*count);
         }
     }
@@ -162,7 +162,7 @@ impl Coverage {
     /// How often the situation occurred.
     #[must_use]
     pub fn seen(&self, sight: Sight) -> u64 {
-        self.sights.get(&sight).copied().unwrap_or_default()
+        self.marks.get(&sight).copied().unwrap_or_default()
     }
 
     /// Lists the coverage gaps: every possible pair of fault and role that never occurred, and every situation that
@@ -171,9 +171,9 @@ impl Coverage {
     pub fn missing(&self, impossible_sights: &[Sight]) -> Vec<String> {
         let mut missing = Vec::new();
         for fault in Fault::ALL {
-            let counts = self.struck.get(fault).copied().unwrap_or_default();
+            let counts = self.faults.get(fault).copied().unwrap_or_default();
             for ((role, name), count) in ROLES.iter().zip(counts) {
-                if count == 0 && can_strike(*fault, *role) {
+                if count == 0 && can_affect(*fault, *role) {
                     missing.push(format!("{} of a node that is {name}", fault.name()));
                 }
             }
@@ -186,7 +186,7 @@ impl Coverage {
     #[must_use]
     pub fn absent(&self, impossible_faults: &[Fault], impossible_sights: &[Sight]) -> Vec<&'static str> {
         let strikes = |fault: &Fault| {
-            self.struck
+            self.faults
                 .get(fault)
                 .is_some_and(|counts| counts.iter().any(|count| *count > 0))
         };
@@ -208,7 +208,7 @@ impl Coverage {
 
 /// Whether full coverage requires `fault` to hit a node in `role`. `None` is a node that is down.
 #[must_use]
-pub const fn can_strike(fault: Fault, role: Option<Role>) -> bool {
+pub const fn can_affect(fault: Fault, role: Option<Role>) -> bool {
     match (fault, role) {
         // Only leaders receive membership changes. Faults also hit retired nodes, but coverage does not require it.
         (Fault::Change, role) => matches!(role, Some(Role::Leader)),
@@ -249,9 +249,9 @@ impl fmt::Display for Coverage {
         writeln!(out)?;
         for fault in Fault::ALL {
             write!(out, "{:<18}", fault.name())?;
-            let counts = self.struck.get(fault).copied().unwrap_or_default();
+            let counts = self.faults.get(fault).copied().unwrap_or_default();
             for ((role, _), count) in ROLES.iter().zip(counts) {
-                if count == 0 && !can_strike(*fault, *role) {
+                if count == 0 && !can_affect(*fault, *role) {
                     write!(out, "{:>11}", "-")?;
                 } else {
                     write!(out, "{count:>11}")?;

@@ -11,19 +11,19 @@ use super::coverage::Sight;
 use super::faults::Fault;
 use super::process::{Effect, Event, Participant};
 use super::trace::Kind;
-use super::world::{Chore, Happening, Node, World, view};
+use super::world::{Chore, Happening, Node, World, node_view};
 use crate::engine::{Role, Status};
 use crate::input::{Entropy, PersistSeq, SessionId};
 
 /// How many old messages are kept for replay faults.
-const ARCHIVE: usize = 64;
+const REPLAY_ARCHIVE_LEN: usize = 64;
 
 /// The backlog that violates L4. A correct process stays far below it in every simulated configuration.
-const MOST_WAITING: u64 = 5_000;
+const MAX_BACKLOG: u64 = 5_000;
 
 impl<P: Participant> World<P> {
     /// Delivers an event, or postpones it if the process is paused.
-    pub(super) fn event(&mut self, slot: Slot, life: Option<u64>, event: Event<P::Message>) {
+    pub(super) fn deliver_event(&mut self, slot: Slot, life: Option<u64>, event: Event<P::Message>) {
         let Some(node) = self.nodes.get_mut(&slot) else { return };
         if life.is_some_and(|life| life != node.life) || node.process.is_none() {
             return;
@@ -31,7 +31,7 @@ impl<P: Participant> World<P> {
         if node.paused_until > self.now {
             let wait = node.paused_until.saturating_sub(self.now);
             if !matches!(event, Event::Tick) {
-                self.plan(wait, Happening::Event { slot, life, event });
+                self.schedule(wait, Happening::Event { slot, life, event });
             }
             return;
         }
@@ -41,57 +41,57 @@ impl<P: Participant> World<P> {
             Event::DiskFull(_) => Event::DiskFull(node.full_until > self.now),
             other => other,
         };
-        self.trace.line(self.now, slot, Kind::Event, "<-", &event);
+        self.trace.record(self.now, slot, Kind::Event, "<-", &event);
         let mut effects = Vec::new();
         let life = node.life;
         let mut before = None;
         if let Some(process) = &mut node.process {
             process.handle(now, &mut node.entropy, &node.disk.view, event, &mut effects);
             let status = process.status();
-            self.trace.status(node.status.as_ref(), &status);
+            self.trace.record_status(node.status.as_ref(), &status);
             let digest = process.digest();
             let waiting = node.held.len().saturating_add(node.disk.waiting());
             let backlog = process
                 .backlog()
                 .saturating_add(u64::try_from(waiting).unwrap_or(u64::MAX));
-            self.tally.backlog = self.tally.backlog.max(backlog);
+            self.stats.backlog = self.stats.backlog.max(backlog);
             let verdict = self.oracle.executed(slot, &status, digest);
             before = node.status.replace(status);
-            self.judge(verdict);
+            self.record_result(verdict);
         }
-        self.observe(slot, before.as_ref());
+        self.observe_step(slot, before.as_ref());
         let writes = effects.iter().any(|effect| matches!(effect, Effect::Write { .. }));
         for effect in effects {
-            let verdict = self.perform(slot, effect);
-            self.judge(verdict);
+            let verdict = self.apply_effect(slot, effect);
+            self.record_result(verdict);
             let lives = |node: &Node<P>| node.life == life && node.process.is_some();
             if !self.nodes.get(&slot).is_some_and(lives) {
                 return;
             }
         }
-        let verdict = self.check(slot);
-        self.judge(verdict);
-        let ambush = self.nodes.get(&slot).and_then(|node| node.ambush);
+        let verdict = self.check_invariants(slot);
+        self.record_result(verdict);
+        let ambush = self.nodes.get(&slot).and_then(|node| node.armed_fault);
         match ambush.filter(|_| writes) {
-            Some(Fault::CrashInWrite) => self.spring(slot, Fault::CrashInWrite),
-            Some(Fault::WriteError) => self.plan(0, Happening::Chore(Chore::FailWrite(slot))),
+            Some(Fault::CrashInWrite) => self.trigger_crash(slot, Fault::CrashInWrite),
+            Some(Fault::WriteError) => self.schedule(0, Happening::Task(Chore::FailWrite(slot))),
             _ => {}
         }
     }
 
     /// Checks the backlog and any recovery after a step, and counts role changes for coverage.
-    fn observe(&mut self, slot: Slot, before: Option<&Status>) {
+    fn observe_step(&mut self, slot: Slot, before: Option<&Status>) {
         let Some(status) = self.nodes.get(&slot).and_then(|node| node.status.as_ref()) else {
             return;
         };
-        if self.tally.backlog > MOST_WAITING {
-            let detail = format!("{slot}: {} items are queued in memory", self.tally.backlog);
+        if self.stats.backlog > MAX_BACKLOG {
+            let detail = format!("{slot}: {} items are queued in memory", self.stats.backlog);
             self.failed.get_or_insert(Violation {
                 invariant: "L4",
                 detail,
             });
         }
-        let forgot = self.nodes.get(&slot).is_some_and(|node| node.hit);
+        let forgot = self.nodes.get(&slot).is_some_and(|node| node.lost_synced_data);
         if P::RECOVERS_ONLY_IF_IT_FORGOT && status.role == Role::Recovering && !forgot {
             let detail = format!("{slot} is recovering, although its disk lost no synced writes");
             let invariant = "D-10";
@@ -110,18 +110,18 @@ impl<P: Participant> World<P> {
             (Some(Role::Candidate), Role::Candidate | Role::PreCandidate) => Some(Sight::SplitVote),
             (Some(Role::Leader), Role::Follower) => Some(Sight::Deposed),
             (_, Role::Leader) => self
-                .wish
+                .requested_transfer
                 .take_if(|(term, old, until)| *old != slot && *term < status.term && *until > self.now)
                 .map(|_| Sight::Transferred),
             _ => None,
         };
         if let Some(sight) = sight {
-            self.coverage.see(sight);
+            self.coverage.record_mark(sight);
         }
     }
 
-    fn perform(&mut self, slot: Slot, effect: Effect<P::Message, P::Write>) -> Verdict {
-        self.trace.line(self.now, slot, Kind::Effect, "->", &effect);
+    fn apply_effect(&mut self, slot: Slot, effect: Effect<P::Message, P::Write>) -> Verdict {
+        self.trace.record(self.now, slot, Kind::Effect, "->", &effect);
         match effect {
             Effect::Write { seq, write, sync } => return self.write(slot, seq, write, sync),
             Effect::Send {
@@ -135,39 +135,41 @@ impl<P: Participant> World<P> {
                 };
                 match after.filter(|seq| *seq > node.done) {
                     Some(seq) => node.held.push((seq, to, session, message)),
-                    None => return self.leave(slot, to, session, &message),
+                    None => return self.transmit(slot, to, session, &message),
                 }
             }
             Effect::Commit(upto) => {
-                let Some(node) = view(&self.nodes, slot) else {
+                let Some(node) = node_view(&self.nodes, slot) else {
                     return Ok(());
                 };
-                let older = self.oracle.committed(node, upto, &|slot| view(&self.nodes, slot))?;
+                let older = self
+                    .oracle
+                    .committed(node, upto, &|slot| node_view(&self.nodes, slot))?;
                 if older {
-                    self.coverage.see(Sight::OlderTermCommitted);
+                    self.coverage.record_mark(Sight::OlderTermCommitted);
                 }
             }
             Effect::Acknowledge(request, id) => {
-                self.tally.acknowledged = self.tally.acknowledged.saturating_add(1);
-                self.coverage.see(Sight::Acknowledged);
+                self.stats.acknowledged = self.stats.acknowledged.saturating_add(1);
+                self.coverage.record_mark(Sight::Acknowledged);
                 return self.oracle.acknowledged(slot, request, id);
             }
             Effect::ReadReady(ticket, height) => {
-                self.tally.reads = self.tally.reads.saturating_add(1);
-                self.coverage.see(Sight::ReadConfirmed);
+                self.stats.reads = self.stats.reads.saturating_add(1);
+                self.coverage.record_mark(Sight::ReadConfirmed);
                 return self.oracle.read_answered(slot, ticket, height);
             }
             Effect::Wake(after_ms) => {
                 let life = self.nodes.get(&slot).map(|node| node.life);
                 let event = Event::Wake;
-                self.plan(after_ms, Happening::Event { slot, life, event });
+                self.schedule(after_ms, Happening::Event { slot, life, event });
             }
             Effect::Broken(violation) => return Err(violation),
-            Effect::See(sight) => self.coverage.see(sight),
+            Effect::See(sight) => self.coverage.record_mark(sight),
             Effect::Halt(_, true) => self.crash(slot),
             Effect::Restart(after_ms) => {
                 self.crash(slot);
-                self.plan(after_ms, Happening::Start(slot));
+                self.schedule(after_ms, Happening::Start(slot));
             }
             Effect::Halt(reason, false) => {
                 return Err(Violation {
@@ -183,23 +185,23 @@ impl<P: Participant> World<P> {
         let Some(node) = self.nodes.get_mut(&slot) else {
             return Ok(());
         };
-        node.disk.ask(seq, write, sync);
-        self.drain(slot);
+        node.disk.submit(seq, write, sync);
+        self.start_disk_batch(slot);
         let Some(node) = self.nodes.get(&slot) else {
             return Ok(());
         };
         let term = P::vote(&node.disk.view).term;
         if self.oracle.after_write(slot, term, P::chain(&node.disk.view))? {
-            self.coverage.see(Sight::Truncation);
+            self.coverage.record_mark(Sight::Truncation);
             if let Some(node) = self.nodes.get_mut(&slot).filter(|_| self.faults.cuts_kill) {
-                node.ambush = Some(Fault::CrashAfterWrite);
+                node.armed_fault = Some(Fault::CrashAfterWrite);
             }
         }
         Ok(())
     }
 
     /// Starts the next batch of writes if the disk is idle.
-    fn drain(&mut self, slot: Slot) {
+    fn start_disk_batch(&mut self, slot: Slot) {
         let mut wait = self.random.below(self.faults.sync_ms.saturating_add(1));
         let Some(node) = self.nodes.get_mut(&slot) else { return };
         let life = node.life;
@@ -207,11 +209,11 @@ impl<P: Participant> World<P> {
             wait = wait.max(1).saturating_mul(100);
         }
         if let Some(sync) = node.disk.begin() {
-            self.plan(if sync { wait } else { 0 }, Happening::Written { slot, life });
+            self.schedule(if sync { wait } else { 0 }, Happening::Written { slot, life });
         }
     }
 
-    pub(super) fn written(&mut self, slot: Slot, life: u64) {
+    pub(super) fn on_write_complete(&mut self, slot: Slot, life: u64) {
         let Some(node) = self.nodes.get_mut(&slot).filter(|node| node.life == life) else {
             return;
         };
@@ -220,46 +222,46 @@ impl<P: Participant> World<P> {
         }
         if node.paused_until > self.now {
             let wait = node.paused_until.saturating_sub(self.now);
-            return self.plan(wait, Happening::Written { slot, life });
+            return self.schedule(wait, Happening::Written { slot, life });
         }
         let Some(seq) = node.disk.complete() else { return };
-        if node.ambush == Some(Fault::CrashAfterWrite) {
-            return self.spring(slot, Fault::CrashAfterWrite);
+        if node.armed_fault == Some(Fault::CrashAfterWrite) {
+            return self.trigger_crash(slot, Fault::CrashAfterWrite);
         }
         node.done = seq;
-        node.mute = node.ambush == Some(Fault::CrashBeforeSend);
+        node.mute = node.armed_fault == Some(Fault::CrashBeforeSend);
         let (free, held) = std::mem::take(&mut node.held)
             .into_iter()
             .partition(|(after, ..)| *after <= seq);
         node.held = held;
         let free: Vec<(PersistSeq, Slot, SessionId, P::Message)> = free;
         for (_, to, session, message) in free {
-            let verdict = self.leave(slot, to, session, &message);
-            self.judge(verdict);
+            let verdict = self.transmit(slot, to, session, &message);
+            self.record_result(verdict);
         }
-        self.drain(slot);
-        self.event(slot, Some(life), Event::Written(seq));
+        self.start_disk_batch(slot);
+        self.deliver_event(slot, Some(life), Event::Written(seq));
         if self.nodes.get(&slot).is_some_and(|node| node.mute) {
-            self.spring(slot, Fault::CrashBeforeSend);
+            self.trigger_crash(slot, Fault::CrashBeforeSend);
         }
     }
 
     /// Checks an outgoing message and passes it to the network.
-    fn leave(&mut self, slot: Slot, to: Slot, session: SessionId, message: &P::Message) -> Verdict {
+    fn transmit(&mut self, slot: Slot, to: Slot, session: SessionId, message: &P::Message) -> Verdict {
         if self.nodes.get(&slot).is_some_and(|node| node.mute) {
             return Ok(());
         }
-        if let Some(node) = view(&self.nodes, slot) {
-            self.oracle.leaves(node, to, P::claim(message))?;
+        if let Some(node) = node_view(&self.nodes, slot) {
+            self.oracle.on_send(node, to, P::claim(message))?;
         }
-        let passage = self.network.pass(slot, to, self.now, &self.faults, &mut self.random);
+        let passage = self.network.route(slot, to, self.now, &self.faults, &mut self.random);
         let role = self.nodes.get(&to).and_then(Node::role);
         for fault in passage.struck {
-            self.coverage.strike(fault, role);
+            self.coverage.record_fault(fault, role);
         }
         for at in passage.arrivals {
             let event = Event::Receive(slot, session, message.clone());
-            self.plan_event(at.saturating_sub(self.now), to, event);
+            self.schedule_event(at.saturating_sub(self.now), to, event);
         }
         self.replay(slot, to, session, message);
         Ok(())
@@ -271,7 +273,7 @@ impl<P: Participant> World<P> {
         if rate == 0 {
             return;
         }
-        if self.archive.len() < ARCHIVE {
+        if self.archive.len() < REPLAY_ARCHIVE_LEN {
             self.archive.push((slot, to, session, message.clone()));
         } else if self.random.chance(60) {
             let place = usize::try_from(self.random.below(64)).unwrap_or(0);
@@ -284,17 +286,17 @@ impl<P: Participant> World<P> {
             let place = usize::try_from(self.random.below(count)).unwrap_or(0);
             if let Some((from, to, session, message)) = self.archive.get(place).cloned() {
                 let role = self.nodes.get(&to).and_then(Node::role);
-                self.coverage.strike(Fault::Replay, role);
+                self.coverage.record_fault(Fault::Replay, role);
                 let wait = self.random.below(50);
-                self.plan_event(wait, to, Event::Receive(from, session, message));
+                self.schedule_event(wait, to, Event::Receive(from, session, message));
             }
         }
     }
 
-    fn check(&mut self, slot: Slot) -> Verdict {
-        let Some(node) = view(&self.nodes, slot) else {
+    fn check_invariants(&mut self, slot: Slot) -> Verdict {
+        let Some(node) = node_view(&self.nodes, slot) else {
             return Ok(());
         };
-        self.oracle.after_step(node, &|slot| view(&self.nodes, slot))
+        self.oracle.after_step(node, &|slot| node_view(&self.nodes, slot))
     }
 }

@@ -37,7 +37,7 @@ impl<P: Participant> Disk<P> {
     }
 
     /// Queues a write, which is visible to the process immediately.
-    pub fn ask(&mut self, seq: PersistSeq, write: P::Write, sync: bool) {
+    pub fn submit(&mut self, seq: PersistSeq, write: P::Write, sync: bool) {
         P::apply(&mut self.view, &write);
         self.queue.push_back((seq, write, sync));
     }
@@ -80,7 +80,7 @@ impl<P: Participant> Disk<P> {
 
     /// Whether all submitted writes are durable.
     #[must_use]
-    pub fn is_still(&self) -> bool {
+    pub fn is_synced(&self) -> bool {
         self.cached.is_empty() && self.queue.is_empty()
     }
 
@@ -110,8 +110,8 @@ impl<P: Participant> Disk<P> {
     }
 
     /// Modifies the durable contents, provided that all writes are durable. Returns whether anything was changed.
-    pub fn strike(&mut self, strike: impl FnOnce(&mut P::Image) -> bool) -> bool {
-        let struck = self.is_still() && strike(&mut self.durable);
+    pub fn corrupt(&mut self, strike: impl FnOnce(&mut P::Image) -> bool) -> bool {
+        let struck = self.is_synced() && strike(&mut self.durable);
         if struck {
             self.view = self.durable.clone();
         }
@@ -119,7 +119,7 @@ impl<P: Participant> Disk<P> {
     }
 
     /// Undoes a transient fault, even if writes are in flight.
-    pub fn mend(&mut self, mend: impl Fn(&mut P::Image)) {
+    pub fn heal(&mut self, mend: impl Fn(&mut P::Image)) {
         mend(&mut self.durable);
         mend(&mut self.view);
     }

@@ -49,7 +49,7 @@ impl EngineDisk {
             starts: 0,
             recovering: None,
             vote: VoteRecord::default(),
-            links: vec![link(&genesis)],
+            links: vec![to_link(&genesis)],
             blocks: vec![genesis],
             unreadable: None,
             hint: Height::ZERO,
@@ -66,7 +66,7 @@ impl EngineDisk {
                 LogOperation::SetVote(record) => self.vote = *record,
                 LogOperation::Truncate { from } => self.truncate(*from),
                 LogOperation::Append(blocks) => {
-                    self.links.extend(blocks.iter().map(link));
+                    self.links.extend(blocks.iter().map(to_link));
                     self.blocks.extend(blocks.iter().cloned());
                 }
                 LogOperation::CommitHint(height) => self.hint = *height,
@@ -80,7 +80,7 @@ impl EngineDisk {
                 LogOperation::Restore(block) => {
                     // A rewritten block goes to a different location on the disk.
                     self.unreadable = self.unreadable.filter(|at| *at != block.id.height);
-                    if let Some(stored) = self.blocks.get_mut(place(block.id.height)) {
+                    if let Some(stored) = self.blocks.get_mut(height_index(block.id.height)) {
                         *stored = block.clone();
                     }
                 }
@@ -94,20 +94,25 @@ impl EngineDisk {
             Damage::Readable => return self.unreadable.take().is_some(),
             _ if at == Height::ZERO || at > self.tip() => return false,
             Damage::Rot => {
-                if let Some(block) = self.blocks.get_mut(place(at)) {
+                if let Some(block) = self.blocks.get_mut(height_index(at)) {
                     block.payload ^= 1 << 40;
                 }
             }
             Damage::Unreadable => self.unreadable = Some(at),
             Damage::Misdirected => {
-                let other = at.previous().and_then(|below| self.blocks.get(place(below)).cloned());
-                if let (Some(other), Some(block)) = (other, self.blocks.get_mut(place(at))) {
+                let other = at
+                    .previous()
+                    .and_then(|below| self.blocks.get(height_index(below)).cloned());
+                if let (Some(other), Some(block)) = (other, self.blocks.get_mut(height_index(at))) {
                     *block = other;
                 }
             }
             Damage::LostTail => self.lose_tail(at),
             Damage::LostTailAndOldWatermark => {
-                let first = self.links.get(place(at)).map_or(BlockId::default(), |link| link.id);
+                let first = self
+                    .links
+                    .get(height_index(at))
+                    .map_or(BlockId::default(), |link| link.id);
                 self.watermark = self.watermark.map(|noted| Promise {
                     vote: first.term,
                     accepted: first,
@@ -126,14 +131,14 @@ impl EngineDisk {
 
     /// The block at `height`, or `None` if it is missing, corrupt or unreadable.
     pub(super) fn read(&self, height: Height) -> Option<&SimulatedBlock> {
-        let link = self.links.get(place(height))?;
-        let block = self.blocks.get(place(height))?;
-        (block.id == link.id && block.is_sound() && self.unreadable != Some(height)).then_some(block)
+        let link = self.links.get(height_index(height))?;
+        let block = self.blocks.get(height_index(height))?;
+        (block.id == link.id && block.has_valid_hash() && self.unreadable != Some(height)).then_some(block)
     }
 
     /// The configuration of the block at `height`, if that is a membership block.
     pub(super) fn configuration(&self, height: Height) -> Option<&Configuration> {
-        self.links.get(place(height))?.configuration.as_ref()
+        self.links.get(height_index(height))?.configuration.as_ref()
     }
 
     pub(super) fn tip(&self) -> Height {
@@ -142,7 +147,7 @@ impl EngineDisk {
 
     /// Truncates an unreadable tail from `from` on, and records the old tip as the target of a recovery. Those blocks
     /// were durable, and the watermark may be too old to reveal their loss (D-4).
-    pub(super) fn end_below(&mut self, from: Height) {
+    pub(super) fn truncate_corrupt_tail(&mut self, from: Height) {
         let lost = self.links.last().map(|link| link.id).filter(|id| id.height >= from);
         let lacking = self.recovering.into_iter().chain(lost);
         self.recovering = lacking.max_by_key(|id| (id.term, id.height));
@@ -150,8 +155,8 @@ impl EngineDisk {
     }
 
     pub(super) fn truncate(&mut self, from: Height) {
-        self.blocks.truncate(place(from));
-        self.links.truncate(place(from));
+        self.blocks.truncate(height_index(from));
+        self.links.truncate(height_index(from));
     }
 
     fn lose_tail(&mut self, from: Height) {
@@ -160,14 +165,17 @@ impl EngineDisk {
     }
 
     /// Loads blocks for the engine. Stops at the first corrupt block and reports it.
-    pub(super) fn answer(&self, load: Load, inputs: &mut Vec<Input<SimulatedBlock>>) {
-        let below = load.first.previous().and_then(|height| self.links.get(place(height)));
+    pub(super) fn serve_fetch(&self, load: Load, inputs: &mut Vec<Input<SimulatedBlock>>) {
+        let below = load
+            .first
+            .previous()
+            .and_then(|height| self.links.get(height_index(height)));
         let mut blocks: Vec<SimulatedBlock> = Vec::new();
         let mut bytes = 0_u64;
         let mut height = load.first;
         while height <= load.last && height <= self.tip() {
             let Some(block) = self.read(height) else {
-                inputs.extend(self.damaged(height));
+                inputs.extend(self.corruption_report(height));
                 break;
             };
             bytes = bytes.saturating_add(block.size);
@@ -185,8 +193,8 @@ impl EngineDisk {
     }
 
     /// The input that reports the block at `height` as corrupt.
-    pub(super) fn damaged(&self, height: Height) -> Option<Input<SimulatedBlock>> {
-        let link = self.links.get(place(height))?;
+    pub(super) fn corruption_report(&self, height: Height) -> Option<Input<SimulatedBlock>> {
+        let link = self.links.get(height_index(height))?;
         Some(Input::Damaged {
             height,
             hash: link.id.hash,
@@ -194,7 +202,7 @@ impl EngineDisk {
     }
 }
 
-fn link(block: &SimulatedBlock) -> Link {
+fn to_link(block: &SimulatedBlock) -> Link {
     Link {
         id: block.id,
         previous: block.previous,
@@ -204,6 +212,6 @@ fn link(block: &SimulatedBlock) -> Link {
 }
 
 /// The index of `height` in a list that starts with block 0.
-pub(super) fn place(height: Height) -> usize {
+pub(super) fn height_index(height: Height) -> usize {
     usize::try_from(height.get()).unwrap_or(usize::MAX)
 }

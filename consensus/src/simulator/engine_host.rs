@@ -14,7 +14,7 @@ use super::certificates::{Certificates, Statement};
 use super::contracts::Duties;
 use super::coverage::Sight;
 pub use super::engine_disk::EngineDisk;
-use super::engine_disk::{Load, place};
+use super::engine_disk::{Load, height_index};
 use super::process::{Claim, Damage, Effect, Event, Link, Participant};
 use crate::block::Configuration;
 use crate::engine::{Engine, Restored, Settings, Status};
@@ -39,12 +39,12 @@ pub struct EngineHost<R> {
     /// The state digest at the executed height.
     state: Hash,
     loads: Vec<Load>,
-    duties: Duties,
+    contracts: Duties,
     certificates: Certificates,
     /// The latest session with each peer.
     sessions: BTreeMap<Slot, SessionId>,
     /// The genesis configuration.
-    founders: Configuration,
+    genesis_configuration: Configuration,
     /// The height that the scrubber checked last.
     scrub: Height,
     halted: bool,
@@ -103,7 +103,7 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
     fn start(setup: &Self::Setup, slot: Slot, disk: &mut EngineDisk, now: Tick, entropy: &mut dyn Entropy) -> Self {
         let base = disk
             .links
-            .get(place(disk.hint))
+            .get(height_index(disk.hint))
             .map_or(BlockId::default(), |link| link.id);
         let mut blocks = Vec::new();
         let mut height = base.height.next();
@@ -112,7 +112,7 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
             height = height.next();
         }
         // An unreadable block above the commit hint is truncated and treated as lost, regardless of the watermark.
-        disk.end_below(height);
+        disk.truncate_corrupt_tail(height);
         let mut terms = Vec::new();
         for id in disk.links.iter().map(|link| link.id) {
             if terms.last().is_none_or(|(term, _)| *term < id.term) {
@@ -123,8 +123,8 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
         let mut retired = None;
         for link in disk.links.iter().filter(|link| link.id.height <= base.height) {
             if let Some(found) = &link.configuration {
-                let removed = configuration.1.names(slot).then_some(link.id.height);
-                retired = removed.or(retired).filter(|_| !found.names(slot));
+                let removed = configuration.1.contains(slot).then_some(link.id.height);
+                retired = removed.or(retired).filter(|_| !found.contains(slot));
                 configuration = (link.id.height, found.clone());
             }
         }
@@ -146,7 +146,7 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
         };
         let engine = Raft::new(setup.settings, restored, setup.rules.clone(), now, entropy);
         Self {
-            duties: Duties::new(setup.settings, engine.status(), disk, &setup.configuration),
+            contracts: Duties::new(setup.settings, engine.status(), disk, &setup.configuration),
             engine,
             waiting: Vec::new(),
             proposed: BTreeMap::new(),
@@ -158,7 +158,7 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
             loads: Vec::new(),
             certificates: Certificates::default(),
             sessions: BTreeMap::new(),
-            founders: setup.configuration.clone(),
+            genesis_configuration: setup.configuration.clone(),
             scrub: Height::ZERO,
             halted: false,
         }
@@ -175,11 +175,11 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
         if self.halted {
             return;
         }
-        self.duties.told(&event);
-        self.note(&event);
+        self.contracts.on_event(&event);
+        self.on_host_event(&event);
         let mut inputs: Vec<Input<SimulatedBlock>> = Vec::new();
         for load in std::mem::take(&mut self.loads) {
-            disk.answer(load, &mut inputs);
+            disk.serve_fetch(load, &mut inputs);
         }
         if matches!(event, Event::Tick) {
             self.scrub(disk, &mut inputs);
@@ -208,14 +208,17 @@ impl<R: Rules + Clone> Participant for EngineHost<R> {
         for input in inputs {
             self.step(now, entropy, input, effects);
         }
-        if let Some(height) = self.certificates.news(disk, &self.founders) {
+        if let Some(height) = self
+            .certificates
+            .take_certified_height(disk, &self.genesis_configuration)
+        {
             effects.push(Effect::See(Sight::Certified));
             self.step(now, entropy, Input::Certified { height }, effects);
         }
         self.execute(now, entropy, disk, effects);
         self.propose(now, entropy, disk, effects);
         if !self.halted {
-            let broken = self.duties.broken();
+            let broken = self.contracts.first_violation();
             effects.extend(broken.map(Effect::Broken));
         }
     }
@@ -272,13 +275,15 @@ impl<R: Rules + Clone> EngineHost<R> {
     }
 
     /// Handles the part of an event that concerns the host and not the engine.
-    fn note(&mut self, event: &Event<HostMessage>) {
+    fn on_host_event(&mut self, event: &Event<HostMessage>) {
         let own = self.engine.status().slot;
         match event {
             Event::PeerUp(peer, session) => _ = self.sessions.insert(*peer, *session),
-            Event::Written(seq) => self.certificates.written(own, *seq),
-            Event::Receive(from, _, HostMessage::Signed(statement)) => self.certificates.gather(*from, *statement),
-            Event::Change(next) => self.certificates.want(next.clone()),
+            Event::Written(seq) => self.certificates.on_written(own, *seq),
+            Event::Receive(from, _, HostMessage::Signed(statement)) => {
+                self.certificates.add_signature(*from, *statement)
+            }
+            Event::Change(next) => self.certificates.request_change(next.clone()),
             _ => {}
         }
     }
@@ -287,17 +292,17 @@ impl<R: Rules + Clone> EngineHost<R> {
         if matches!(input, Input::Damaged { .. }) {
             effects.push(Effect::See(Sight::DamageFound));
         }
-        let cause = self.duties.cause(&input, &self.engine);
+        let cause = self.contracts.on_input(&input, &self.engine);
         let mut outputs = Vec::new();
         self.engine.step(now, entropy, input, &mut outputs);
         let (status, takes) = (self.engine.status(), self.engine.proposal().is_some());
-        self.duties.stepped(now, &cause, &outputs, status, takes);
+        self.contracts.on_step(now, &cause, &outputs, status, takes);
         for output in outputs {
-            self.perform(output, effects);
+            self.on_engine_output(output, effects);
         }
     }
 
-    fn perform(&mut self, output: Output<SimulatedBlock>, effects: &mut Effects) {
+    fn on_engine_output(&mut self, output: Output<SimulatedBlock>, effects: &mut Effects) {
         match output {
             Output::Persist { seq, operations, sync } => {
                 if operations.iter().any(|done| matches!(done, LogOperation::Restore(_))) {
@@ -391,7 +396,7 @@ impl<R: Rules + Clone> EngineHost<R> {
         while self.executed < upto {
             let next = self.executed.next();
             let Some(block) = self.engine.block(next).or_else(|| disk.read(next)) else {
-                if let Some(damaged) = disk.damaged(next) {
+                if let Some(damaged) = disk.corruption_report(next) {
                     self.step(now, entropy, damaged, effects);
                 }
                 break;
@@ -425,19 +430,22 @@ impl<R: Rules + Clone> EngineHost<R> {
             Height::ZERO
         };
         if disk.read(self.scrub).is_none() {
-            inputs.extend(disk.damaged(self.scrub));
+            inputs.extend(disk.corruption_report(self.scrub));
         }
     }
 
     /// Proposes blocks: the opening block first, then any membership change, then one block per client request.
     fn propose(&mut self, now: Tick, entropy: &mut dyn Entropy, disk: &EngineDisk, effects: &mut Effects) {
         while let Some(place) = self.engine.proposal() {
-            self.duties.asked(&place);
+            self.contracts.on_proposal(&place);
             // Pretend that the peers' clients wait for each opening block and for every second request.
             let mut awaited = place.opening;
             let block = if place.opening {
                 SimulatedBlock::opening(place.parent, place.term)
-            } else if let Some(next) = self.certificates.next(&place, disk, &self.founders) {
+            } else if let Some(next) = self
+                .certificates
+                .next_configuration(&place, disk, &self.genesis_configuration)
+            {
                 let begins = next.is_joint();
                 effects.push(Effect::See(if begins {
                     Sight::ChangeBegun

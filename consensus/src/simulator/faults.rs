@@ -216,7 +216,7 @@ impl Faults {
     /// Makes crashes frequent, and makes the largest possible minority of disks lose synced writes repeatedly. Few
     /// ordinary seeds exercise recovery this much.
     #[must_use]
-    pub fn on_frail_disks(mut self, random: &mut Random, voters: &BTreeSet<Slot>) -> Self {
+    pub fn with_lossy_disks(mut self, random: &mut Random, voters: &BTreeSet<Slot>) -> Self {
         let minority = voters.len().saturating_sub(1) / 2;
         self.frail = voters.iter().take(minority).copied().collect();
         self.cuts_kill = true;
@@ -238,7 +238,7 @@ impl Faults {
     /// Makes logs diverge often: partitions are frequent, clients write a lot, and a process crashes after each
     /// truncation. Disks do not lose synced data.
     #[must_use]
-    pub fn parted(mut self, random: &mut Random) -> Self {
+    pub fn with_divergent_logs(mut self, random: &mut Random) -> Self {
         for fault in [
             Fault::Wipe,
             Fault::OldCopy,
@@ -290,7 +290,7 @@ impl Faults {
     /// Like [`Self::healed`], but with occasional message loss and ended sessions. With `nags`, the operator also
     /// requests leadership transfers continually.
     #[must_use]
-    pub fn ailing(&self, nags: bool) -> Self {
+    pub fn healed_with_mild_faults(&self, nags: bool) -> Self {
         let mut healed = self.healed();
         healed.amounts = vec![0; Fault::ALL.len()];
         healed.set(Fault::Loss, 20);

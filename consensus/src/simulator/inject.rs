@@ -11,13 +11,13 @@ use quipu_crypto::id::{Height, Slot};
 use super::faults::Fault;
 use super::process::{Damage, Event, Participant};
 use super::trace::Kind;
-use super::world::{Chore, Happening, Node, World, view};
+use super::world::{Chore, Happening, Node, World, node_view};
 use crate::engine::Role;
 use crate::input::Entropy;
 
 impl<P: Participant> World<P> {
     /// Injects a fault into a random node or into the network.
-    pub(super) fn strike(&mut self, fault: Fault) {
+    pub(super) fn inject_fault(&mut self, fault: Fault) {
         let slot = match fault {
             Fault::Wipe | Fault::OldCopy | Fault::LostTail | Fault::Rot | Fault::Misdirected => {
                 let count = u64::try_from(self.faults.frail.len()).unwrap_or(0);
@@ -30,51 +30,51 @@ impl<P: Participant> World<P> {
             // Target the leader more often, because faults there reveal the most.
             _ => match self.leader().filter(|_| self.random.chance(300)) {
                 Some(leader) => leader,
-                None => self.any_slot(),
+                None => self.random_slot(),
             },
         };
         match fault {
             Fault::Change => self.change_membership(),
-            Fault::Partition | Fault::OneWay | Fault::Links => self.cut(fault),
-            Fault::Clog | Fault::Swizzle | Fault::SessionEnd => self.strike_links(fault, slot),
+            Fault::Partition | Fault::OneWay | Fault::Links => self.inject_partition(fault),
+            Fault::Clog | Fault::Swizzle | Fault::SessionEnd => self.inject_link_fault(fault, slot),
             Fault::Blackout => {
                 for slot in self.slots() {
-                    self.struck(fault, slot);
+                    self.record_fault(fault, slot);
                     self.crash_and_restart(slot);
                 }
             }
             Fault::Crash => {
-                self.struck(fault, slot);
+                self.record_fault(fault, slot);
                 self.crash_and_restart(slot);
             }
             Fault::Wipe | Fault::OldCopy | Fault::LostTail | Fault::Rot | Fault::Misdirected => {
-                self.strike_disk(fault, slot);
+                self.inject_disk_fault(fault, slot);
             }
-            Fault::ReadError => self.fail_to_read(slot),
-            _ => self.strike_process(fault, slot),
+            Fault::ReadError => self.inject_read_error(slot),
+            _ => self.inject_process_fault(fault, slot),
         }
     }
 
     /// Makes one of a running node's last 20 blocks temporarily unreadable.
-    fn fail_to_read(&mut self, slot: Slot) {
+    fn inject_read_error(&mut self, slot: Slot) {
         let (below_tip, lasts) = (self.random.below(20), self.random.between(10, 2_000));
         let Some(node) = self.nodes.get_mut(&slot) else { return };
         let count = u64::try_from(P::chain(&node.disk.durable).len()).unwrap_or(0);
         let at = Height(count.saturating_sub(1).saturating_sub(below_tip));
         let may_fail = node.process.is_some() && node.unreadable.is_none();
-        if may_fail && node.disk.strike(|image| P::damage(image, Damage::Unreadable, at)) {
+        if may_fail && node.disk.corrupt(|image| P::damage(image, Damage::Unreadable, at)) {
             node.unreadable = Some(at);
-            self.struck(Fault::ReadError, slot);
-            self.plan(lasts, Happening::Readable(slot));
+            self.record_fault(Fault::ReadError, slot);
+            self.schedule(lasts, Happening::Readable(slot));
         }
     }
 
     /// Ends a node's transient read error.
-    pub(super) fn read_again(&mut self, slot: Slot) {
+    pub(super) fn clear_read_error(&mut self, slot: Slot) {
         if let Some(node) = self.nodes.get_mut(&slot)
             && let Some(at) = node.unreadable.take()
         {
-            node.disk.mend(|image| _ = P::damage(image, Damage::Readable, at));
+            node.disk.heal(|image| _ = P::damage(image, Damage::Readable, at));
         }
     }
 
@@ -84,36 +84,36 @@ impl<P: Participant> World<P> {
     }
 
     /// Records a fault in the trace, and counts it under the node's current role.
-    pub(super) fn struck(&mut self, fault: Fault, slot: Slot) {
+    pub(super) fn record_fault(&mut self, fault: Fault, slot: Slot) {
         let role = self.nodes.get(&slot).and_then(Node::role);
-        if role.is_some() || super::coverage::can_strike(fault, None) {
-            self.coverage.strike(fault, role);
-            self.trace.line(self.now, slot, Kind::Fault, "struck by", &fault);
+        if role.is_some() || super::coverage::can_affect(fault, None) {
+            self.coverage.record_fault(fault, role);
+            self.trace.record(self.now, slot, Kind::Fault, "struck by", &fault);
         }
     }
 
     /// Crashes the process, which has reached the step that an armed fault was waiting for.
-    pub(super) fn spring(&mut self, slot: Slot, fault: Fault) {
-        self.struck(fault, slot);
+    pub(super) fn trigger_crash(&mut self, slot: Slot, fault: Fault) {
+        self.record_fault(fault, slot);
         self.crash_and_restart(slot);
     }
 
     pub(super) fn crash_and_restart(&mut self, slot: Slot) {
         self.crash(slot);
         let wait = self.random.between(1, 1500);
-        self.plan(wait, Happening::Start(slot));
+        self.schedule(wait, Happening::Start(slot));
     }
 
-    fn cut(&mut self, fault: Fault) {
+    fn inject_partition(&mut self, fault: Fault) {
         let slots = self.slots();
         for slot in self.network.partition(fault, &slots, &mut self.random) {
-            self.struck(fault, slot);
+            self.record_fault(fault, slot);
         }
         let wait = self.random.between(100, 6000);
-        self.plan(wait, Happening::Chore(Chore::Mend));
+        self.schedule(wait, Happening::Task(Chore::HealLinks));
     }
 
-    fn strike_links(&mut self, fault: Fault, slot: Slot) {
+    fn inject_link_fault(&mut self, fault: Fault, slot: Slot) {
         let mut others = self.slots();
         others.retain(|other| *other != slot);
         let place = usize::try_from(self.random.below(u64::try_from(others.len()).unwrap_or(0))).unwrap_or(0);
@@ -129,26 +129,26 @@ impl<P: Participant> World<P> {
                 }
             }
             Fault::Swizzle => {
-                self.struck(fault, slot);
+                self.record_fault(fault, slot);
                 for other in others {
                     for (from, to) in [(slot, other), (other, slot)] {
                         let (stop, lasts) = (self.random.below(2000), self.random.between(200, 4000));
-                        self.plan(stop, Happening::Link { from, to, cut: true });
+                        self.schedule(stop, Happening::Link { from, to, cut: true });
                         let cut = false;
-                        self.plan(stop.saturating_add(lasts), Happening::Link { from, to, cut });
+                        self.schedule(stop.saturating_add(lasts), Happening::Link { from, to, cut });
                     }
                 }
             }
             _ => {
-                self.struck(fault, slot);
+                self.record_fault(fault, slot);
                 self.end_session(slot, other);
                 let wait = self.random.between(1, 200);
-                self.plan(wait, Happening::Connect(slot, other));
+                self.schedule(wait, Happening::Connect(slot, other));
             }
         }
     }
 
-    fn strike_process(&mut self, fault: Fault, slot: Slot) {
+    fn inject_process_fault(&mut self, fault: Fault, slot: Slot) {
         let now = self.now;
         let lasts = self.random.between(50, 10_000);
         let skew = self.faults.skew;
@@ -159,29 +159,29 @@ impl<P: Participant> World<P> {
         match fault {
             // Arm the fault. It triggers when the process reaches that step of a write.
             Fault::CrashInWrite | Fault::CrashAfterWrite | Fault::CrashBeforeSend => {
-                node.ambush = node.process.is_some().then_some(fault);
+                node.armed_fault = node.process.is_some().then_some(fault);
                 return;
             }
             Fault::WriteError => return self.fail_write(slot),
             Fault::Pause if node.process.is_some() => node.paused_until = now.saturating_add(lasts),
             Fault::FullDisk => node.full_until = now.saturating_add(lasts),
             Fault::SlowDisk => node.slow_until = now.saturating_add(lasts),
-            Fault::Skew => node.clock.run_at(now, rate),
+            Fault::Skew => node.clock.set_rate(now, rate),
             Fault::Jump => node.clock.jump(lasts),
             _ => {}
         }
-        self.struck(fault, slot);
+        self.record_fault(fault, slot);
         match fault {
             Fault::FullDisk => {
-                self.event(slot, None, Event::DiskFull(true));
-                self.plan_event(lasts.saturating_add(1), slot, Event::DiskFull(false));
+                self.deliver_event(slot, None, Event::DiskFull(true));
+                self.schedule_event(lasts.saturating_add(1), slot, Event::DiskFull(false));
             }
             Fault::Transfer => {
                 let status = self.nodes.get(&slot).and_then(|node| node.status.as_ref());
                 if let Some(status) = status.filter(|status| status.role == Role::Leader) {
-                    self.wish = Some((status.term, slot, now.saturating_add(300)));
+                    self.requested_transfer = Some((status.term, slot, now.saturating_add(300)));
                 }
-                self.event(slot, None, Event::Transfer(None));
+                self.deliver_event(slot, None, Event::Transfer(None));
             }
             _ => {}
         }
@@ -194,17 +194,17 @@ impl<P: Participant> World<P> {
         };
         let life = node.life;
         if let Some(seq) = node.disk.next().filter(|_| node.paused_until <= self.now) {
-            self.struck(Fault::WriteError, slot);
-            self.event(slot, Some(life), Event::WriteFailed(seq));
+            self.record_fault(Fault::WriteError, slot);
+            self.deliver_event(slot, Some(life), Event::WriteFailed(seq));
             let wait = self.random.between(1, 1500);
-            self.plan(wait, Happening::Start(slot));
+            self.schedule(wait, Happening::Start(slot));
         } else if let Some(node) = self.nodes.get_mut(&slot) {
             // No write can fail right now, so fail the next one.
-            node.ambush = Some(Fault::WriteError);
+            node.armed_fault = Some(Fault::WriteError);
         }
     }
 
-    fn strike_disk(&mut self, fault: Fault, slot: Slot) {
+    fn inject_disk_fault(&mut self, fault: Fault, slot: Slot) {
         let role = self.nodes.get(&slot).and_then(Node::role);
         let damage = match fault {
             Fault::Rot => Some(Damage::Rot),
@@ -215,7 +215,7 @@ impl<P: Participant> World<P> {
         };
         let in_place = matches!(fault, Fault::Rot | Fault::Misdirected);
         if !in_place {
-            if damage.is_none() && !self.is_remembered(fault, slot) {
+            if damage.is_none() && !self.is_rollback_detectable(fault, slot) {
                 return;
             }
             self.crash(slot);
@@ -227,8 +227,8 @@ impl<P: Participant> World<P> {
         let depth = if self.random.chance(500) { count } else { count.min(20) };
         let at = Height(count.saturating_sub(1).saturating_sub(self.random.below(depth)));
         let struck = match (damage, fault) {
-            (Some(damage), _) => node.disk.strike(|image| P::damage(image, damage, at)),
-            (None, Fault::OldCopy) => match node.copy.take() {
+            (Some(damage), _) => node.disk.corrupt(|image| P::damage(image, damage, at)),
+            (None, Fault::OldCopy) => match node.old_copy.take() {
                 Some(image) => {
                     node.disk.replace(image);
                     true
@@ -241,28 +241,28 @@ impl<P: Participant> World<P> {
             }
         };
         if struck {
-            node.hit = true;
-            self.coverage.strike(fault, role);
-            self.trace.line(self.now, slot, Kind::Fault, "disk struck by", &fault);
-            let verdict = match view(&self.nodes, slot) {
-                Some(view) => self.oracle.forgot(view, &before),
+            node.lost_synced_data = true;
+            self.coverage.record_fault(fault, role);
+            self.trace.record(self.now, slot, Kind::Fault, "disk struck by", &fault);
+            let verdict = match node_view(&self.nodes, slot) {
+                Some(view) => self.oracle.on_disk_fault(view, &before),
                 None => Ok(()),
             };
-            self.judge(verdict);
+            self.record_result(verdict);
         }
         if !in_place {
             let wait = self.random.between(1, 1500);
-            self.plan(wait, Happening::Start(slot));
+            self.schedule(wait, Happening::Start(slot));
         }
     }
 
     /// Whether every other node with a reliable disk would detect this wipe or old copy, because it has durably
     /// recorded the start number that the directory would announce, or a later one.
-    fn is_remembered(&self, fault: Fault, slot: Slot) -> bool {
+    fn is_rollback_detectable(&self, fault: Fault, slot: Slot) -> bool {
         let Some(node) = self.nodes.get(&slot) else {
             return false;
         };
-        let announced = match (fault, &node.copy) {
+        let announced = match (fault, &node.old_copy) {
             (Fault::OldCopy, Some(copy)) => P::starts(copy).saturating_add(1),
             (Fault::OldCopy, None) => return false,
             _ => 1,

@@ -44,15 +44,15 @@ enum Fate {
 const CONNECT_MS: u64 = 200;
 
 /// How many committed blocks a healed node may lag at the end. The second limit is for a recovering node.
-const UNDER_WAY: u64 = 3;
-const UNDER_WAY_RECOVERING: u64 = 30;
+const MAX_LAG: u64 = 3;
+const MAX_LAG_RECOVERING: u64 = 30;
 
 /// The maximum backlog of a process once the network has been healed for a while.
-const STILL_WAITING: u64 = 300;
+const MAX_HEALED_BACKLOG: u64 = 300;
 
 impl<P: Participant> Run<P> {
     /// Heals the network and checks the liveness properties.
-    pub(super) fn demand_progress(&mut self) {
+    pub(super) fn check_liveness(&mut self) {
         let fates = self.heal();
         let begun = self.world.now;
         let patience = self
@@ -65,37 +65,43 @@ impl<P: Participant> Run<P> {
             .saturating_add(patience);
         let mut term = None;
         while self.world.now < until && term.is_none() {
-            self.until(self.world.now.saturating_add(10));
-            term = self.leader(&fates);
+            self.run_until(self.world.now.saturating_add(10));
+            term = self.established_leader_term(&fates);
         }
         self.leader_after_ms = self.world.now.saturating_sub(begun);
         if self.world.failed.is_some() {
             return;
         }
         if term.is_none() {
-            return self.fail("L1", format!("no leader after {patience} ms; {}", self.stand(&fates)));
+            return self.fail(
+                "L1",
+                format!("no leader after {patience} ms; {}", self.describe_nodes(&fates)),
+            );
         }
         // A node with a higher term than the first winner may force one more election.
-        self.until(self.world.now.saturating_add(patience));
+        self.run_until(self.world.now.saturating_add(patience));
         let led = self.elections();
-        let acknowledged = self.world.tally.acknowledged;
-        self.world.tally.backlog = 0;
-        self.until(self.world.now.saturating_add(self.options.watch_ms));
+        let acknowledged = self.world.stats.acknowledged;
+        self.world.stats.backlog = 0;
+        self.run_until(self.world.now.saturating_add(self.options.watch_ms));
         if self.world.failed.is_some() {
             return;
         }
-        if self.world.tally.acknowledged == acknowledged {
-            return self.fail("L3", format!("no write was acknowledged; {}", self.stand(&fates)));
+        if self.world.stats.acknowledged == acknowledged {
+            return self.fail(
+                "L3",
+                format!("no write was acknowledged; {}", self.describe_nodes(&fates)),
+            );
         }
         let elections = self.elections().saturating_sub(led);
         if elections > 1 && self.world.faults.amount(Fault::Transfer) == 0 {
             return self.fail("L5", format!("{elections} elections in a healed network"));
         }
-        if self.world.tally.backlog > STILL_WAITING {
-            let backlog = self.world.tally.backlog;
+        if self.world.stats.backlog > MAX_HEALED_BACKLOG {
+            let backlog = self.world.stats.backlog;
             return self.fail("L4", format!("{backlog} items are queued in a healed network"));
         }
-        self.converged(&fates);
+        self.check_convergence(&fates);
     }
 
     /// The number of elections so far, excluding those that a removed leader triggered when it stepped down.
@@ -110,13 +116,13 @@ impl<P: Participant> Run<P> {
         world.healed = true;
         world.faults = if self.options.ailing {
             let nags = world.random.chance(500);
-            world.faults.ailing(nags)
+            world.faults.healed_with_mild_faults(nags)
         } else {
             world.faults.healed()
         };
-        world.network.mend();
-        world.forget_chores();
-        let fates = self.fates();
+        world.network.heal();
+        world.cancel_tasks();
+        let fates = self.choose_conditions();
         let world = &mut self.world;
         for (slot, fate) in &fates {
             let Some(node) = world.nodes.get_mut(slot) else {
@@ -124,21 +130,21 @@ impl<P: Participant> Run<P> {
             };
             node.paused_until = 0;
             node.slow_until = 0;
-            node.ambush = None;
+            node.armed_fault = None;
             node.dead = *fate == Fate::Dead;
             node.full_until = if *fate == Fate::Full { u64::MAX } else { 0 };
             let life = node.life;
-            world.plan_event(0, *slot, Event::DiskFull(*fate == Fate::Full));
+            world.schedule_event(0, *slot, Event::DiskFull(*fate == Fate::Full));
             // Complete any write that a slow disk or a pause has delayed.
-            world.plan(1, Happening::Written { slot: *slot, life });
+            world.schedule(1, Happening::Written { slot: *slot, life });
             if matches!(fate, Fate::Dead | Fate::CutOff | Fate::Mute) {
                 // Otherwise its delayed messages would keep other nodes following it.
-                world.silence(*slot);
+                world.drop_messages_from(*slot);
             }
             if *fate == Fate::Dead {
                 world.crash(*slot);
             } else {
-                world.plan(1, Happening::Start(*slot));
+                world.schedule(1, Happening::Start(*slot));
             }
         }
         let slots = world.slots();
@@ -152,24 +158,24 @@ impl<P: Participant> Run<P> {
             world.network.set_cut(left, right, silent || deaf);
             if left < right {
                 world.end_session(left, right);
-                world.plan(60, Happening::Connect(left, right));
+                world.schedule(60, Happening::Connect(left, right));
             }
         }
-        self.plan_chore(Chore::Client);
-        self.plan_chore(Chore::Certify);
+        self.schedule_task(Chore::Client);
+        self.schedule_task(Chore::Certify);
         for lasting in [Fault::SessionEnd, Fault::Transfer] {
-            self.plan_chore(Chore::Strike(lasting));
+            self.schedule_task(Chore::InjectPeriodic(lasting));
         }
         fates
     }
 
     /// Heals a majority of nodes with intact disks. In most runs, each other node gets a random condition.
-    fn fates(&mut self) -> BTreeMap<Slot, Fate> {
+    fn choose_conditions(&mut self) -> BTreeMap<Slot, Fate> {
         let (changes, ailing) = (self.options.changes_members(), self.options.ailing);
         let world = &mut self.world;
         let mut core: Vec<Slot> = Vec::new();
         let mut sound: Vec<Slot> = world.slots();
-        sound.retain(|slot| world.nodes.get(slot).is_some_and(|node| !node.hit));
+        sound.retain(|slot| world.nodes.get(slot).is_some_and(|node| !node.lost_synced_data));
         let majority = world.nodes.len().checked_div(2).unwrap_or(0).saturating_add(1);
         while core.len() < majority && !sound.is_empty() {
             let drawn = world.random.below(u64::try_from(sound.len()).unwrap_or(0));
@@ -198,48 +204,55 @@ impl<P: Participant> Run<P> {
     }
 
     /// The term of the leader that a quorum of healed voters follows. A deposed leader may still believe that it leads.
-    fn leader(&self, fates: &BTreeMap<Slot, Fate>) -> Option<Term> {
+    fn established_leader_term(&self, fates: &BTreeMap<Slot, Fate>) -> Option<Term> {
         let members = self.world.oracle.final_configuration();
-        let healed: Vec<&Status> = self.healed(fates).filter_map(|node| node.status.as_ref()).collect();
+        let healed: Vec<&Status> = self
+            .healed_nodes(fates)
+            .filter_map(|node| node.status.as_ref())
+            .collect();
         let follows = |leader: &Status, voter: Slot| {
             let voter = healed.iter().find(|status| status.slot == voter);
             voter.is_some_and(|status| status.term == leader.term && status.leader == Some(leader.slot))
         };
-        let leads =
-            |status: &&&Status| status.role == Role::Leader && quorum::reached(members, |voter| follows(status, voter));
+        let leads = |status: &&&Status| {
+            status.role == Role::Leader && quorum::is_quorum(members, |voter| follows(status, voter))
+        };
         healed.iter().find(leads).map(|status| status.term)
     }
 
     /// L2: all healed members have committed the same chain, apart from blocks in flight, and no membership change is
     /// pending.
-    fn converged(&mut self, fates: &BTreeMap<Slot, Fate>) {
-        if !self.recoveries_get_on(fates) {
+    fn check_convergence(&mut self, fates: &BTreeMap<Slot, Fate>) {
+        if !self.wait_for_recoveries(fates) {
             return;
         }
         let changes = self.world.faults.certify_ms > 0;
         if changes && self.world.oracle.final_configuration().is_joint() {
             return self.fail(
                 "L2",
-                format!("a membership change did not complete; {}", self.stand(fates)),
+                format!("a membership change did not complete; {}", self.describe_nodes(fates)),
             );
         }
         let all_healed = fates.values().all(|fate| *fate == Fate::Healed);
-        if all_healed && self.recovering(fates).next().is_some() {
-            let stand = self.stand(fates);
+        if all_healed && self.recovering_nodes(fates).next().is_some() {
+            let stand = self.describe_nodes(fates);
             return self.fail(
                 "L2",
                 format!("a recovery did not complete with all nodes healthy; {stand}"),
             );
         }
-        let behind = self.healed(fates).any(|node| {
+        let behind = self.healed_nodes(fates).any(|node| {
             let recovers = node.role() == Some(Role::Recovering);
-            self.missing(node) > if recovers { UNDER_WAY_RECOVERING } else { UNDER_WAY }
+            self.commit_lag(node) > if recovers { MAX_LAG_RECOVERING } else { MAX_LAG }
         });
         if behind {
             let last = self.world.oracle.final_height();
             self.fail(
                 "L2",
-                format!("a node lags behind commit height {last}; {}", self.stand(fates)),
+                format!(
+                    "a node lags behind commit height {last}; {}",
+                    self.describe_nodes(fates)
+                ),
             );
         }
     }
@@ -247,46 +260,51 @@ impl<P: Participant> Run<P> {
     /// Waits for recovering nodes as long as they make progress, and returns whether the run is still free of
     /// violations. They receive one message at a time because they do not acknowledge, and a recently wiped node may
     /// lack thousands of blocks.
-    fn recoveries_get_on(&mut self, fates: &BTreeMap<Slot, Fate>) -> bool {
-        let lacking = |run: &Self| run.recovering(fates).map(|node| run.missing(node)).sum::<u64>();
+    fn wait_for_recoveries(&mut self, fates: &BTreeMap<Slot, Fate>) -> bool {
+        let lacking = |run: &Self| {
+            run.recovering_nodes(fates)
+                .map(|node| run.commit_lag(node))
+                .sum::<u64>()
+        };
         let mut before = lacking(self);
-        while before > UNDER_WAY_RECOVERING && self.world.failed.is_none() {
-            self.until(self.world.now.saturating_add(self.options.watch_ms));
+        while before > MAX_LAG_RECOVERING && self.world.failed.is_none() {
+            self.run_until(self.world.now.saturating_add(self.options.watch_ms));
             let left = lacking(self);
             if left >= before {
                 self.fail(
                     "L2",
-                    format!("a recovery is not making progress; {}", self.stand(fates)),
+                    format!("a recovery is not making progress; {}", self.describe_nodes(fates)),
                 );
             }
             before = left;
         }
-        if self.recovering(fates).next().is_some() {
+        if self.recovering_nodes(fates).next().is_some() {
             // Allow time for the last blocks and for the handshake responses that end the recovery.
-            self.until(self.world.now.saturating_add(self.options.election_ms));
+            self.run_until(self.world.now.saturating_add(self.options.election_ms));
         }
         self.world.failed.is_none()
     }
 
-    fn healed(&self, fates: &BTreeMap<Slot, Fate>) -> impl Iterator<Item = &Node<P>> {
+    fn healed_nodes(&self, fates: &BTreeMap<Slot, Fate>) -> impl Iterator<Item = &Node<P>> {
         let members = self.world.oracle.final_configuration();
-        let healed = |slot: &Slot| fates.get(slot) == Some(&Fate::Healed) && members.names(*slot);
+        let healed = |slot: &Slot| fates.get(slot) == Some(&Fate::Healed) && members.contains(*slot);
         let nodes = self.world.nodes.iter();
         nodes.filter_map(move |(slot, node)| healed(slot).then_some(node))
     }
 
-    fn recovering(&self, fates: &BTreeMap<Slot, Fate>) -> impl Iterator<Item = &Node<P>> {
-        self.healed(fates).filter(|node| node.role() == Some(Role::Recovering))
+    fn recovering_nodes(&self, fates: &BTreeMap<Slot, Fate>) -> impl Iterator<Item = &Node<P>> {
+        self.healed_nodes(fates)
+            .filter(|node| node.role() == Some(Role::Recovering))
     }
 
     /// How many blocks the node's commit height lags behind the committed chain.
-    fn missing(&self, node: &Node<P>) -> u64 {
+    fn commit_lag(&self, node: &Node<P>) -> u64 {
         let commit = node.status.as_ref().map_or(Height::ZERO, |status| status.commit.height);
         self.world.oracle.final_height().since(commit)
     }
 
     /// Describes the state of every node, for a violation message.
-    fn stand(&self, fates: &BTreeMap<Slot, Fate>) -> String {
+    fn describe_nodes(&self, fates: &BTreeMap<Slot, Fate>) -> String {
         let stand = self.world.nodes.iter().map(|(slot, node)| {
             let fate = fates.get(slot);
             match &node.status {

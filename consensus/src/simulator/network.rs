@@ -22,7 +22,7 @@ pub struct Network {
     sessions: BTreeMap<(Slot, Slot), SessionId>,
     /// The latest arrival time on each directed link, used to keep messages in order.
     last_arrival: BTreeMap<(Slot, Slot), u64>,
-    given: u64,
+    last_session: u64,
 }
 
 /// The outcome of sending one message.
@@ -35,28 +35,28 @@ pub struct Passage {
 }
 
 /// A pair in the order of the slots.
-fn pair(left: Slot, right: Slot) -> (Slot, Slot) {
+fn ordered_pair(left: Slot, right: Slot) -> (Slot, Slot) {
     (left.min(right), left.max(right))
 }
 
 impl Network {
     /// Begins a session between two nodes.
     pub fn connect(&mut self, left: Slot, right: Slot) -> SessionId {
-        self.given = self.given.saturating_add(1);
-        let session = SessionId(self.given);
-        self.sessions.insert(pair(left, right), session);
+        self.last_session = self.last_session.saturating_add(1);
+        let session = SessionId(self.last_session);
+        self.sessions.insert(ordered_pair(left, right), session);
         session
     }
 
     /// Ends the session between two nodes and returns it, if there is one.
     pub fn disconnect(&mut self, left: Slot, right: Slot) -> Option<SessionId> {
-        self.sessions.remove(&pair(left, right))
+        self.sessions.remove(&ordered_pair(left, right))
     }
 
     /// Whether the two nodes have a session.
     #[must_use]
     pub fn is_connected(&self, left: Slot, right: Slot) -> bool {
-        self.sessions.contains_key(&pair(left, right))
+        self.sessions.contains_key(&ordered_pair(left, right))
     }
 
     /// Cuts or restores the link from `from` to `to`.
@@ -74,7 +74,7 @@ impl Network {
     }
 
     /// Restores all cut and clogged links.
-    pub fn mend(&mut self) {
+    pub fn heal(&mut self) {
         self.cut.clear();
         self.clogged.clear();
     }
@@ -82,7 +82,7 @@ impl Network {
     /// Replaces any current partition with a random one: symmetric, one-way, or of individual links, depending on
     /// `shape`. Returns the nodes that lost a link.
     pub fn partition(&mut self, shape: Fault, slots: &[Slot], random: &mut Random) -> BTreeSet<Slot> {
-        self.mend();
+        self.heal();
         let side: BTreeSet<Slot> = slots.iter().copied().filter(|_| random.chance(500)).collect();
         let mut struck = BTreeSet::new();
         for (from, to) in slots.iter().flat_map(|from| slots.iter().map(move |to| (*from, *to))) {
@@ -102,7 +102,7 @@ impl Network {
     }
 
     /// Decides when a message sent at `now` arrives, and which faults affect it.
-    pub fn pass(&mut self, from: Slot, to: Slot, now: u64, faults: &Faults, random: &mut Random) -> Passage {
+    pub fn route(&mut self, from: Slot, to: Slot, now: u64, faults: &Faults, random: &mut Random) -> Passage {
         let mut passage = Passage::default();
         if self.cut.contains(&(from, to)) {
             return passage;

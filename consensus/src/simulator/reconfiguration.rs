@@ -9,12 +9,12 @@ use quipu_crypto::id::Slot;
 
 use super::faults::Fault;
 use super::process::{Event, Participant};
-use super::world::{Chore, Happening, World, view};
+use super::world::{Chore, Happening, World, node_view};
 use crate::block::Configuration;
 use crate::input::Entropy;
 
 /// The faults that may be injected just after a change is requested.
-const HARM: &[Fault] = &[
+const FAULTS_DURING_CHANGE: &[Fault] = &[
     Fault::Crash,
     Fault::Partition,
     Fault::OneWay,
@@ -27,30 +27,36 @@ impl<P: Participant> World<P> {
     /// Asks a leader for a random membership change.
     pub(super) fn change_membership(&mut self) {
         let Some(leader) = self.leader() else { return };
-        let Some(node) = view(&self.nodes, leader) else { return };
+        let Some(node) = node_view(&self.nodes, leader) else {
+            return;
+        };
         let now = self.oracle.last_configuration(node).clone();
-        let next = self.other_members(leader, now);
-        self.struck(Fault::Change, leader);
-        self.event(leader, None, Event::Change(next));
+        let next = self.random_configuration(leader, now);
+        self.record_fault(Fault::Change, leader);
+        self.deliver_event(leader, None, Event::Change(next));
         if self.random.chance(500) {
-            let place = self.random.below(u64::try_from(HARM.len()).unwrap_or(0));
-            let harm = usize::try_from(place).ok().and_then(|place| HARM.get(place));
+            let place = self
+                .random
+                .below(u64::try_from(FAULTS_DURING_CHANGE.len()).unwrap_or(0));
+            let harm = usize::try_from(place)
+                .ok()
+                .and_then(|place| FAULTS_DURING_CHANGE.get(place));
             let wait = self.random.below(200);
             if let Some(fault) = harm {
-                self.plan(wait, Happening::Chore(Chore::Aim(*fault)));
+                self.schedule(wait, Happening::Task(Chore::InjectOnce(*fault)));
             }
         }
     }
 
     /// Tells every node that a certificate is due. Only a leader acts on it.
-    pub(super) fn certify(&mut self) {
+    pub(super) fn request_certificates(&mut self) {
         for slot in self.slots() {
-            self.event(slot, None, Event::Certify);
+            self.deliver_event(slot, None, Event::Certify);
         }
     }
 
-    fn other_members(&mut self, leader: Slot, now: Configuration) -> Configuration {
-        let anybody = self.any_slot();
+    fn random_configuration(&mut self, leader: Slot, now: Configuration) -> Configuration {
+        let anybody = self.random_slot();
         let Configuration {
             mut voters,
             mut learners,
@@ -70,8 +76,8 @@ impl<P: Participant> World<P> {
                 learners.remove(&anybody);
             }
             _ => {
-                voters = self.some_slots();
-                learners = self.some_slots();
+                voters = self.random_slots();
+                learners = self.random_slots();
             }
         }
         if voters.is_empty() {
@@ -85,7 +91,7 @@ impl<P: Participant> World<P> {
         }
     }
 
-    fn some_slots(&mut self) -> BTreeSet<Slot> {
+    fn random_slots(&mut self) -> BTreeSet<Slot> {
         let mut slots = self.slots();
         slots.retain(|_| self.random.chance(500));
         slots.into_iter().collect()

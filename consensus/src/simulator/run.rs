@@ -128,16 +128,16 @@ pub fn run<P: Participant>(setup: P::Setup, members: Configuration, seed: u64, o
     };
     for slot in run.world.slots() {
         let wait = run.world.random.below(50);
-        run.world.plan(wait, Happening::Start(slot));
+        run.world.schedule(wait, Happening::Start(slot));
     }
-    run.plan_chore(Chore::Client);
-    run.plan_chore(Chore::Certify);
+    run.schedule_task(Chore::Client);
+    run.schedule_task(Chore::Certify);
     let repeated = |fault: &&Fault| matches!(fault.dose(), Dose::Period | Dose::Operator);
     for fault in Fault::ALL.iter().filter(repeated) {
-        run.plan_chore(Chore::Strike(*fault));
+        run.schedule_task(Chore::InjectPeriodic(*fault));
     }
-    run.until(options.fault_ms);
-    run.demand_progress();
+    run.run_until(options.fault_ms);
+    run.check_liveness();
     let world = run.world;
     Report {
         seed,
@@ -146,9 +146,9 @@ pub fn run<P: Participant>(setup: P::Setup, members: Configuration, seed: u64, o
         simulated_ms: world.now,
         height: world.oracle.final_height().get(),
         elections: world.oracle.elections(),
-        acknowledged: world.tally.acknowledged,
-        reads: world.tally.reads,
-        backlog: world.tally.backlog,
+        acknowledged: world.stats.acknowledged,
+        reads: world.stats.reads,
+        backlog: world.stats.backlog,
         leader_after_ms: run.leader_after_ms,
         coverage: world.coverage,
         trace: world.trace.into_lines(),
@@ -156,37 +156,37 @@ pub fn run<P: Participant>(setup: P::Setup, members: Configuration, seed: u64, o
 }
 
 impl<P: Participant> Run<P> {
-    pub(super) fn until(&mut self, until: u64) {
+    pub(super) fn run_until(&mut self, until: u64) {
         while let Some(chore) = self.world.advance(until) {
             match chore {
-                Some(Chore::Client) => self.client(),
-                Some(Chore::Strike(fault) | Chore::Aim(fault)) => self.world.strike(fault),
-                Some(Chore::Certify) => self.world.certify(),
+                Some(Chore::Client) => self.send_client_request(),
+                Some(Chore::InjectPeriodic(fault) | Chore::InjectOnce(fault)) => self.world.inject_fault(fault),
+                Some(Chore::Certify) => self.world.request_certificates(),
                 Some(Chore::FailWrite(slot)) => self.world.fail_write(slot),
-                Some(Chore::Mend) => self.world.network.mend(),
+                Some(Chore::HealLinks) => self.world.network.heal(),
                 None => continue,
             }
-            chore.into_iter().for_each(|chore| self.plan_chore(chore));
+            chore.into_iter().for_each(|chore| self.schedule_task(chore));
         }
     }
 
-    pub(super) fn plan_chore(&mut self, chore: Chore) {
+    pub(super) fn schedule_task(&mut self, chore: Chore) {
         let period = match chore {
             Chore::Client => self.world.faults.client_ms,
-            Chore::Strike(fault) => self.world.faults.amount(fault),
+            Chore::InjectPeriodic(fault) => self.world.faults.amount(fault),
             Chore::Certify => self.world.faults.certify_ms,
-            Chore::Aim(_) | Chore::FailWrite(_) | Chore::Mend => 0,
+            Chore::InjectOnce(_) | Chore::FailWrite(_) | Chore::HealLinks => 0,
         };
         if period > 0 {
             let wait = self.world.random.between(1, period.saturating_mul(2));
-            self.world.plan(wait, Happening::Chore(chore));
+            self.world.schedule(wait, Happening::Task(chore));
         }
     }
 
     /// Sends one client write or read, usually to a node that claims to be leader and occasionally to a random node.
-    fn client(&mut self) {
+    fn send_client_request(&mut self) {
         self.requests = self.requests.saturating_add(1);
-        let anybody = self.world.any_slot();
+        let anybody = self.world.random_slot();
         let leaders: Vec<Slot> = self
             .world
             .nodes
@@ -199,13 +199,13 @@ impl<P: Participant> Run<P> {
         let slot = leader.filter(|_| self.world.random.chance(900)).unwrap_or(anybody);
         if self.world.random.chance(250) {
             self.world.oracle.read_asked(self.requests);
-            self.world.event(slot, None, Event::Read(self.requests));
+            self.world.deliver_event(slot, None, Event::Read(self.requests));
         } else {
-            self.world.event(slot, None, Event::Submit(self.requests));
+            self.world.deliver_event(slot, None, Event::Submit(self.requests));
         }
     }
 
     pub(super) fn fail(&mut self, invariant: &'static str, detail: String) {
-        self.world.judge(Err(Violation { invariant, detail }));
+        self.world.record_result(Err(Violation { invariant, detail }));
     }
 }

@@ -69,7 +69,7 @@ impl Trace {
     }
 
     /// Records an event, an effect or a fault at a node.
-    pub(super) fn line(&mut self, now: u64, slot: Slot, kind: Kind, word: &str, what: &dyn Debug) {
+    pub(super) fn record(&mut self, now: u64, slot: Slot, kind: Kind, word: &str, what: &dyn Debug) {
         self.mix(now);
         self.mix(u64::from(slot.get()));
         self.mix(match kind {
@@ -89,13 +89,13 @@ impl Trace {
             let what = format!("{what:?}");
             // Ticks are omitted. Their effects get lines of their own.
             if what != "Tick" {
-                lines.push(format!("{now:>6} {slot} {word} {}", short(&what)));
+                lines.push(format!("{now:>6} {slot} {word} {}", shorten_debug(&what)));
             }
         }
     }
 
     /// Records a node's status after an event.
-    pub(super) fn status(&mut self, before: Option<&Status>, status: &Status) {
+    pub(super) fn record_status(&mut self, before: Option<&Status>, status: &Status) {
         let word = |hash: &[u8; 32]| u64::from_le_bytes(hash.first_chunk().copied().unwrap_or_default());
         for number in [
             role_number(status.role),
@@ -131,7 +131,7 @@ impl Trace {
 }
 
 /// Shortens `Debug` output: `Height(7)` becomes `7`, and a hash becomes its first four digits.
-fn short(text: &str) -> String {
+fn shorten_debug(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut word = String::new();
     let mut open: Vec<bool> = Vec::new();
@@ -172,6 +172,6 @@ mod tests {
     fn what_only_a_compiler_needs_is_left_out() {
         let hash = "ab".repeat(32);
         let text = format!("Accepted {{ term: Term(3), upto: (Height(7), Hash({hash})), to: Some(Slot(2)) }}");
-        assert_eq!(short(&text), "Accepted { term: 3, upto: (7, abab), to: 2 }");
+        assert_eq!(shorten_debug(&text), "Accepted { term: 3, upto: (7, abab), to: 2 }");
     }
 }

@@ -25,7 +25,7 @@ use crate::input::{Entropy, PersistSeq, SessionId};
 const TICK_MS: u64 = 10;
 
 /// The number of events in one simulated millisecond that indicates a livelock (L4).
-const MOST_AT_ONCE: u64 = 20_000;
+const MAX_EVENTS_PER_MS: u64 = 20_000;
 
 /// The simulated cluster: its nodes, network, event queue and checkers.
 pub struct World<P: Participant> {
@@ -38,20 +38,20 @@ pub struct World<P: Participant> {
     pub(super) oracle: Oracle,
     pub(super) trace: Trace,
     pub(super) coverage: Coverage,
-    pub(super) tally: Tally,
+    pub(super) stats: Tally,
     pub(super) failed: Option<Violation>,
     /// Whether the fault phase has ended.
     pub(super) healed: bool,
     /// A sample of sent messages of any age, for replay faults.
     pub(super) archive: Vec<Sent<P::Message>>,
     /// A requested leadership transfer, for coverage: the term, the old leader and the deadline.
-    pub(super) wish: Option<(Term, Slot, u64)>,
+    pub(super) requested_transfer: Option<(Term, Slot, u64)>,
     /// The number of events in the current millisecond.
-    at_once: u64,
+    events_this_ms: u64,
     /// Pending events by time and scheduling order. Boxed, because the tree moves its entries and a message can be
     /// large.
     queue: BTreeMap<(u64, u64), Box<Happening<P::Message>>>,
-    planned: u64,
+    scheduled_count: u64,
 }
 
 /// The counters of a run.
@@ -78,7 +78,7 @@ pub(super) struct Node<P: Participant> {
     pub(super) paused_until: u64,
     pub(super) clock: Clock,
     /// A fault that triggers when the process reaches a certain step of a write.
-    pub(super) ambush: Option<Fault>,
+    pub(super) armed_fault: Option<Fault>,
     /// The height that currently fails to read, if any.
     pub(super) unreadable: Option<Height>,
     /// Whether outgoing messages are dropped, because the process crashes at the end of this step.
@@ -86,9 +86,9 @@ pub(super) struct Node<P: Participant> {
     pub(super) full_until: u64,
     pub(super) slow_until: u64,
     /// A copy of the data directory, taken at an earlier crash.
-    pub(super) copy: Option<P::Image>,
+    pub(super) old_copy: Option<P::Image>,
     /// Whether the disk has ever lost or corrupted synced data.
-    pub(super) hit: bool,
+    pub(super) lost_synced_data: bool,
     pub(super) entropy: Random,
     /// Messages that wait for a write.
     pub(super) held: Vec<(PersistSeq, Slot, SessionId, P::Message)>,
@@ -105,13 +105,13 @@ impl<P: Participant> Node<P> {
             life: 0,
             paused_until: 0,
             clock: Clock::default(),
-            ambush: None,
+            armed_fault: None,
             unreadable: None,
             mute: false,
             full_until: 0,
             slow_until: 0,
-            copy: None,
-            hit: false,
+            old_copy: None,
+            lost_synced_data: false,
             entropy,
             held: Vec::new(),
             done: PersistSeq(0),
@@ -146,7 +146,7 @@ pub(super) enum Happening<M> {
     /// One direction of a link is cut or restored.
     Link { from: Slot, to: Slot, cut: bool },
     /// A task for the driver of the run.
-    Chore(Chore),
+    Task(Chore),
 }
 
 /// A task that the driver of a run schedules for itself.
@@ -155,13 +155,13 @@ pub(super) enum Chore {
     /// A client writes or reads.
     Client,
     /// Inject a fault, and schedule its next occurrence.
-    Strike(Fault),
+    InjectPeriodic(Fault),
     /// Inject a fault once, timed to disturb an operation that has just begun.
-    Aim(Fault),
+    InjectOnce(Fault),
     /// Fail the node's pending write.
     FailWrite(Slot),
     /// Restore all links.
-    Mend,
+    HealLinks,
     /// Make the leaders request a certificate.
     Certify,
 }
@@ -179,10 +179,10 @@ impl<P: Participant> World<P> {
         };
         let mut faults = Faults::draw(&mut random, &may_forget);
         if options.frail_disks {
-            faults = faults.on_frail_disks(&mut random, &may_forget);
+            faults = faults.with_lossy_disks(&mut random, &may_forget);
         }
         if options.parted {
-            faults = faults.parted(&mut random);
+            faults = faults.with_divergent_logs(&mut random);
         }
         let mut nodes = BTreeMap::new();
         let Configuration {
@@ -218,14 +218,14 @@ impl<P: Participant> World<P> {
             oracle,
             trace,
             coverage: Coverage::default(),
-            tally: Tally::default(),
+            stats: Tally::default(),
             failed: None,
             healed: false,
             archive: Vec::new(),
-            wish: None,
-            at_once: 0,
+            requested_transfer: None,
+            events_this_ms: 0,
             queue: BTreeMap::new(),
-            planned: 0,
+            scheduled_count: 0,
         }
     }
 
@@ -235,22 +235,24 @@ impl<P: Participant> World<P> {
     }
 
     /// The slot of a random node.
-    pub(super) fn any_slot(&mut self) -> Slot {
+    pub(super) fn random_slot(&mut self) -> Slot {
         let count = u64::try_from(self.nodes.len()).unwrap_or(1);
         let place = usize::try_from(self.random.below(count)).unwrap_or(0);
         self.nodes.keys().nth(place).copied().unwrap_or_default()
     }
 
-    pub(super) fn plan(&mut self, after_ms: u64, happening: Happening<P::Message>) {
-        self.planned = self.planned.saturating_add(1);
-        self.queue
-            .insert((self.now.saturating_add(after_ms), self.planned), Box::new(happening));
+    pub(super) fn schedule(&mut self, after_ms: u64, happening: Happening<P::Message>) {
+        self.scheduled_count = self.scheduled_count.saturating_add(1);
+        self.queue.insert(
+            (self.now.saturating_add(after_ms), self.scheduled_count),
+            Box::new(happening),
+        );
     }
 
     /// Schedules an event for whichever process runs on the node at that time.
-    pub(super) fn plan_event(&mut self, after_ms: u64, slot: Slot, event: Event<P::Message>) {
+    pub(super) fn schedule_event(&mut self, after_ms: u64, slot: Slot, event: Event<P::Message>) {
         let life = None;
-        self.plan(after_ms, Happening::Event { slot, life, event });
+        self.schedule(after_ms, Happening::Event { slot, life, event });
     }
 
     /// Processes the next event before `until`. Returns `None` if there is none or the run has failed, and
@@ -263,46 +265,46 @@ impl<P: Participant> World<P> {
         };
         let (at, _) = *entry.key();
         let happening = entry.remove();
-        self.at_once = if at > self.now {
+        self.events_this_ms = if at > self.now {
             0
         } else {
-            self.at_once.saturating_add(1)
+            self.events_this_ms.saturating_add(1)
         };
         self.now = self.now.max(at);
-        if self.at_once > MOST_AT_ONCE {
-            let detail = format!("livelock: more than {MOST_AT_ONCE} events at {} ms", self.now);
-            self.judge(Err(Violation {
+        if self.events_this_ms > MAX_EVENTS_PER_MS {
+            let detail = format!("livelock: more than {MAX_EVENTS_PER_MS} events at {} ms", self.now);
+            self.record_result(Err(Violation {
                 invariant: "L4",
                 detail,
             }));
         }
         P::clock(&self.setup, self.now, self.healed);
         match *happening {
-            Happening::Chore(chore) => return Some(Some(chore)),
+            Happening::Task(chore) => return Some(Some(chore)),
             Happening::Start(slot) => self.start(slot),
-            Happening::Readable(slot) => self.read_again(slot),
+            Happening::Readable(slot) => self.clear_read_error(slot),
             Happening::Connect(left, right) => self.connect(left, right),
             Happening::Link { from, to, cut } => self.network.set_cut(from, to, cut),
             Happening::Tick { slot, life } => self.tick(slot, life),
-            Happening::Written { slot, life } => self.written(slot, life),
-            Happening::Event { slot, life, event } => self.event(slot, life, event),
+            Happening::Written { slot, life } => self.on_write_complete(slot, life),
+            Happening::Event { slot, life, event } => self.deliver_event(slot, life, event),
         }
         Some(None)
     }
 
     /// Drops all messages in flight from a node.
-    pub(super) fn silence(&mut self, slot: Slot) {
+    pub(super) fn drop_messages_from(&mut self, slot: Slot) {
         self.queue.retain(|_, happening| {
             !matches!(**happening, Happening::Event { event: Event::Receive(from, ..), .. } if from == slot)
         });
     }
 
     /// Cancels all scheduled tasks, link faults and operator requests, including requests postponed by a pause.
-    pub(super) fn forget_chores(&mut self) {
+    pub(super) fn cancel_tasks(&mut self) {
         self.queue.retain(|_, happening| {
             !matches!(
                 **happening,
-                Happening::Chore(_)
+                Happening::Task(_)
                     | Happening::Link { .. }
                     | Happening::Event {
                         event: Event::Transfer(_) | Event::Change(_),
@@ -324,7 +326,7 @@ impl<P: Participant> World<P> {
         node.life = node.life.saturating_add(1);
         node.done = PersistSeq(0);
         // Starting may truncate a corrupt tail, which the oracle must treat as lost.
-        let held: Vec<_> = if node.hit {
+        let held: Vec<_> = if node.lost_synced_data {
             P::chain(&node.disk.durable).iter().map(|link| link.id).collect()
         } else {
             Vec::new()
@@ -334,26 +336,26 @@ impl<P: Participant> World<P> {
         node.process = Some(process);
         let life = node.life;
         if node.full_until > self.now {
-            self.plan_event(0, slot, Event::DiskFull(true));
+            self.schedule_event(0, slot, Event::DiskFull(true));
         }
         self.oracle.restarted(slot);
-        if let Some(view) = view(&self.nodes, slot).filter(|_| !held.is_empty()) {
-            let verdict = self.oracle.forgot(view, &held);
-            self.judge(verdict);
+        if let Some(view) = node_view(&self.nodes, slot).filter(|_| !held.is_empty()) {
+            let verdict = self.oracle.on_disk_fault(view, &held);
+            self.record_result(verdict);
         }
-        self.trace.line(self.now, slot, Kind::Starts, "starts, life", &life);
-        self.plan(TICK_MS, Happening::Tick { slot, life });
+        self.trace.record(self.now, slot, Kind::Starts, "starts, life", &life);
+        self.schedule(TICK_MS, Happening::Tick { slot, life });
         for other in self.slots() {
             let wait = self.random.between(1, 40);
             if other != slot {
-                self.plan(wait, Happening::Connect(slot, other));
+                self.schedule(wait, Happening::Connect(slot, other));
             }
         }
     }
 
     /// Crashes the node's process, which ends its sessions and may lose unsynced writes.
     pub(super) fn crash(&mut self, slot: Slot) {
-        self.read_again(slot);
+        self.clear_read_error(slot);
         let all_lost = self.faults.amount(Fault::LostWrites);
         let Some(node) = self.nodes.get_mut(&slot).filter(|node| node.process.is_some()) else {
             return;
@@ -363,21 +365,21 @@ impl<P: Participant> World<P> {
         node.status = None;
         node.held.clear();
         node.paused_until = 0;
-        node.ambush = None;
+        node.armed_fault = None;
         node.mute = false;
         let lost = node.disk.crash(all_lost, &mut self.random);
         if let Some(fault) = lost {
-            self.coverage.strike(fault, role);
+            self.coverage.record_fault(fault, role);
         }
         if self.faults.amount(Fault::OldCopy) > 0 && self.faults.frail.contains(&slot) && self.random.chance(300) {
-            node.copy = Some(node.disk.durable.clone());
+            node.old_copy = Some(node.disk.durable.clone());
         }
-        self.trace.line(self.now, slot, Kind::Dies, "dies, loses", &lost);
+        self.trace.record(self.now, slot, Kind::Dies, "dies, loses", &lost);
         for other in self.slots() {
             self.end_session(slot, other);
         }
         let verdict = self.check_disk(slot);
-        self.judge(verdict);
+        self.record_result(verdict);
     }
 
     /// Ends a session. Each side is notified shortly afterwards or never.
@@ -388,7 +390,7 @@ impl<P: Participant> World<P> {
         for (slot, peer) in [(left, right), (right, left)] {
             if self.random.chance(700) {
                 let wait = self.random.below(50);
-                self.plan_event(wait, slot, Event::PeerDown(peer, session));
+                self.schedule_event(wait, slot, Event::PeerDown(peer, session));
             }
         }
     }
@@ -401,7 +403,7 @@ impl<P: Participant> World<P> {
         let session = self.network.connect(left, right);
         for (slot, peer) in [(left, right), (right, left)] {
             let wait = self.random.below(5);
-            self.plan_event(wait, slot, Event::PeerUp(peer, session));
+            self.schedule_event(wait, slot, Event::PeerUp(peer, session));
         }
     }
 
@@ -411,20 +413,20 @@ impl<P: Participant> World<P> {
             .get(&slot)
             .is_some_and(|node| node.life == life && node.process.is_some())
         {
-            self.plan(TICK_MS, Happening::Tick { slot, life });
-            self.event(slot, Some(life), Event::Tick);
+            self.schedule(TICK_MS, Happening::Tick { slot, life });
+            self.deliver_event(slot, Some(life), Event::Tick);
         }
     }
 
     fn check_disk(&mut self, slot: Slot) -> Verdict {
-        let Some(node) = view(&self.nodes, slot) else {
+        let Some(node) = node_view(&self.nodes, slot) else {
             return Ok(());
         };
         self.oracle.after_write(slot, node.vote.term, node.durable)?;
-        self.oracle.after_step(node, &|slot| view(&self.nodes, slot))
+        self.oracle.after_step(node, &|slot| node_view(&self.nodes, slot))
     }
 
-    pub(super) fn judge(&mut self, verdict: Verdict) {
+    pub(super) fn record_result(&mut self, verdict: Verdict) {
         if let Err(violation) = verdict {
             self.failed.get_or_insert(violation);
         }
@@ -432,7 +434,7 @@ impl<P: Participant> World<P> {
 }
 
 /// The checkers' view of a node. A free function, so that the oracle can be borrowed mutably at the same time.
-pub(super) fn view<P: Participant>(nodes: &BTreeMap<Slot, Node<P>>, slot: Slot) -> Option<View<'_>> {
+pub(super) fn node_view<P: Participant>(nodes: &BTreeMap<Slot, Node<P>>, slot: Slot) -> Option<View<'_>> {
     let node = nodes.get(&slot)?;
     Some(View {
         slot,

@@ -26,7 +26,9 @@ fn may_leave(message: &Message<SimulatedBlock>, term: u64, starts: u64) -> bool 
         },
         starts,
     };
-    Oracle::new(voters(3)).leaves(node, Slot(2), Claim::of(message)).is_ok()
+    Oracle::new(voters(3))
+        .on_send(node, Slot(2), Claim::of(message))
+        .is_ok()
 }
 
 #[test]
@@ -106,7 +108,7 @@ fn a_leader_lacks_nothing_that_is_committed_after_its_win() {
     let three = view(3, Some(&second), &short[..], 2, 3);
     let all = |slot| [one, two, three].into_iter().find(|view| view.slot == slot);
     let mut oracle = Oracle::new(voters(3));
-    oracle.leaves(two, Slot(3), Claim::Vote(Term(2))).unwrap();
+    oracle.on_send(two, Slot(3), Claim::Vote(Term(2))).unwrap();
     oracle.after_step(three, &all).unwrap();
     oracle.committed(one, block.id, &all).unwrap();
     let broken = oracle.after_step(three, &all).unwrap_err();

@@ -44,7 +44,7 @@ fn the_committed_height_is_the_greatest_that_a_naive_count_finds() {
         let naive = (0..6).rev().find(|least| decides(holders(*least))).unwrap_or(0);
         let held = |slot| Height(height(slot).unwrap_or(0));
         assert_eq!(
-            quorum::height(&configuration, held),
+            quorum::quorum_height(&configuration, held),
             Height(naive),
             "{configuration:?} {heights:?}"
         );
@@ -61,6 +61,6 @@ proptest! {
             Configuration { voters: slots(voters), outgoing: slots(outgoing), ..Configuration::default() };
         let agreeing = slots(agree);
         let naive = naive_majority(voters, agree) && naive_majority(outgoing, agree);
-        prop_assert_eq!(quorum::reached(&configuration, |slot| agreeing.contains(&slot)), naive);
+        prop_assert_eq!(quorum::is_quorum(&configuration, |slot| agreeing.contains(&slot)), naive);
     }
 }

@@ -63,14 +63,14 @@ pub enum ManifestError {
 
 impl FileRecord {
     /// Returns how `found` differs from this record, if it does.
-    pub(super) fn fault(&self, found: Self) -> Option<FileFault> {
+    pub(super) fn mismatch(&self, found: Self) -> Option<FileFault> {
         if found.length != self.length {
-            return Some(self.length_fault(found.length));
+            return Some(self.length_mismatch(found.length));
         }
         (found.hash != self.hash).then_some(FileFault::Content)
     }
 
-    pub(super) const fn length_fault(&self, found: u64) -> FileFault {
+    pub(super) const fn length_mismatch(&self, found: u64) -> FileFault {
         let expected = self.length;
         FileFault::Length { expected, found }
     }
@@ -102,7 +102,7 @@ impl Manifest {
             // Writing into a string does not fail.
             let _ = writeln!(text, "file {} {} {name}", file.length, file.hash);
         }
-        let end = end_of(&text);
+        let end = checksum_line(&text);
         text.push_str(&end);
         text
     }
@@ -121,37 +121,37 @@ impl Manifest {
         }
         let told = text.rfind("end ").and_then(|end| text.split_at_checked(end));
         let (told, _) = told
-            .filter(|(told, end)| end_of(told) == *end)
+            .filter(|(told, end)| checksum_line(told) == *end)
             .ok_or(ManifestError::Hash)?;
-        let manifest = Self::read_lines(told)?;
+        let manifest = Self::parse_lines(told)?;
         (manifest.encode() == text)
             .then_some(manifest)
             .ok_or(ManifestError::Form)
     }
 
-    fn read_lines(text: &str) -> Result<Self, ManifestError> {
+    fn parse_lines(text: &str) -> Result<Self, ManifestError> {
         let mut lines = text.lines().skip(1);
         let mut next = |name| {
             lines
                 .next()
-                .and_then(|line| value(line, name))
+                .and_then(|line| line_value(line, name))
                 .ok_or(ManifestError::Line(name))
         };
-        let network = NetworkId(read(next("network")?, "network")?);
+        let network = NetworkId(parse_value(next("network")?, "network")?);
         let node = next("node")?;
-        let node = is_name(node)
+        let node = is_valid_name(node)
             .then(|| node.to_owned())
             .ok_or(ManifestError::Line("node"))?;
         let standing = Standing {
             network,
-            incarnation: read(next("incarnation")?, "incarnation")?,
-            tip: read_block(next("tip")?).ok_or(ManifestError::Line("tip"))?,
-            executed: read(next("executed")?, "executed")?,
-            certified: read(next("certified")?, "certified")?,
+            incarnation: parse_value(next("incarnation")?, "incarnation")?,
+            tip: parse_block_id(next("tip")?).ok_or(ManifestError::Line("tip"))?,
+            executed: parse_value(next("executed")?, "executed")?,
+            certified: parse_value(next("certified")?, "certified")?,
         };
         let files = lines.map(|line| {
-            value(line, "file")
-                .and_then(read_file)
+            line_value(line, "file")
+                .and_then(parse_file_record)
                 .ok_or(ManifestError::Line("file"))
         });
         let files = files.collect::<Result<_, _>>()?;
@@ -160,19 +160,19 @@ impl Manifest {
 }
 
 /// Returns the checksum line that follows `text`.
-fn end_of(text: &str) -> String {
+fn checksum_line(text: &str) -> String {
     format!("end {}\n", Hash::of(Context::BackupManifest, &[text.as_bytes()]))
 }
 
-fn value<'t>(line: &'t str, name: &str) -> Option<&'t str> {
+fn line_value<'t>(line: &'t str, name: &str) -> Option<&'t str> {
     line.strip_prefix(name)?.strip_prefix(' ')
 }
 
-fn read<T: FromStr>(text: &str, name: &'static str) -> Result<T, ManifestError> {
+fn parse_value<T: FromStr>(text: &str, name: &'static str) -> Result<T, ManifestError> {
     text.parse().map_err(|_| ManifestError::Line(name))
 }
 
-fn read_block(text: &str) -> Option<BlockId> {
+fn parse_block_id(text: &str) -> Option<BlockId> {
     let mut words = text.split(' ');
     Some(BlockId {
         height: words.next()?.parse().ok()?,
@@ -181,7 +181,7 @@ fn read_block(text: &str) -> Option<BlockId> {
     })
 }
 
-fn read_file(text: &str) -> Option<(String, FileRecord)> {
+fn parse_file_record(text: &str) -> Option<(String, FileRecord)> {
     let (length, rest) = text.split_once(' ')?;
     let (hash, name) = rest.split_once(' ')?;
     let record = FileRecord {
@@ -189,11 +189,11 @@ fn read_file(text: &str) -> Option<(String, FileRecord)> {
         hash: hash.parse().ok()?,
     };
     // A leading dot is rejected to exclude `.` and `..`.
-    (is_name(name) && !name.starts_with('.')).then(|| (name.to_owned(), record))
+    (is_valid_name(name) && !name.starts_with('.')).then(|| (name.to_owned(), record))
 }
 
 /// Whether `name` is a valid node name or RocksDB file name. Slashes and spaces are not allowed.
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(allowed)
 }

@@ -19,7 +19,7 @@ use crate::receipt::{Certification, Certified, Named, ReceiptFault, Step};
 
 /// The format version of halt proofs. It differs from those of evidence, receipts and state proofs, so the first byte
 /// identifies the kind of file.
-pub const OVERRULED_VERSION: u8 = 192;
+pub const HALT_PROOF_VERSION: u8 = 192;
 
 /// Proof that a majority certified a block or execution result that conflicts with what a halted node had.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,7 +92,7 @@ impl Overruled {
     /// If the encoding is invalid or its version is unsupported.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let other = "not a contradiction or divergence file of a supported version";
-        codec::decode_version(bytes, MAX_EVIDENCE_BYTES, OVERRULED_VERSION, other)
+        codec::decode_version(bytes, MAX_EVIDENCE_BYTES, HALT_PROOF_VERSION, other)
     }
 
     /// Verifies the proof against a trusted genesis block.
@@ -100,7 +100,7 @@ impl Overruled {
     /// # Errors
     /// The first check that fails, or [`EvidenceError::NoLie`] if the two sides do not conflict.
     pub fn verify(&self, genesis: &Block) -> Result<Ruling, EvidenceFault> {
-        let certified = self.certified.judge(genesis, None)?;
+        let certified = self.certified.verify(genesis, None)?;
         let mut guilty = Vec::new();
         let held = match &self.held {
             Held::Block { hash, .. } if *hash == certified.naming.hash => {
@@ -110,8 +110,8 @@ impl Overruled {
             }
             Held::Block { hash, certified: own } => {
                 let own = own.as_deref().map(|own| {
-                    guilty = self.signed_both(own, genesis);
-                    let judged = own.judge(genesis, None)?;
+                    guilty = self.find_equivocators(own, genesis);
+                    let judged = own.verify(genesis, None)?;
                     let is_it = (judged.naming.height, judged.naming.hash) == (certified.naming.height, *hash);
                     let other = EvidenceFault::NoLie("the two histories do not diverge at the stated block");
                     if is_it { Ok(Box::new(judged)) } else { Err(other) }
@@ -151,12 +151,12 @@ impl Overruled {
             ));
         }
         let naming = self.certified.naming.as_ref().map(|naming| &naming.header);
-        let naming = Named::read(naming.unwrap_or(&self.certified.certified.footing.header))?;
-        Ok(naming.expect_below(block.id(), path)?)
+        let naming = Named::decode(naming.unwrap_or(&self.certified.certified.footing.header))?;
+        Ok(naming.check_ancestor(block.id(), path)?)
     }
 
     /// Finds the voters that signed both certificates, if these have the same height and term.
-    fn signed_both(&self, own: &Certification, genesis: &Block) -> Vec<Guilty> {
+    fn find_equivocators(&self, own: &Certification, genesis: &Block) -> Vec<Guilty> {
         let [one, other] = [own, &self.certified].map(|side| &side.certified.certificate);
         let lies = Lie::in_certificates(genesis.header().network, one, other).into_iter();
         let proven = |lie| {

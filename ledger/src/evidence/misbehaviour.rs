@@ -78,8 +78,8 @@ impl Lie {
     #[must_use]
     pub fn in_headers(one: SignedHeader, other: SignedHeader) -> Option<Self> {
         let by = one.header.proposer;
-        let (first, second) = sorted(one, other, |signed| signed.header.hash());
-        Self::checked(by, Proof::Blocks(Box::new(first), Box::new(second)))
+        let (first, second) = order_by_hash(one, other, |signed| signed.header.hash());
+        Self::if_conflicting(by, Proof::Blocks(Box::new(first), Box::new(second)))
     }
 
     /// Returns an equivocation for each voter that voted for the proposers of both opening blocks in the same term.
@@ -98,8 +98,8 @@ impl Lie {
     #[must_use]
     pub fn in_votes(one: (VoteStatement, Signature), other: (VoteStatement, Signature)) -> Option<Self> {
         let by = one.0.voter;
-        let (first, second) = sorted(one, other, |(vote, _)| vote.hash());
-        Self::checked(by, Proof::Votes(first, second))
+        let (first, second) = order_by_hash(one, other, |(vote, _)| vote.hash());
+        Self::if_conflicting(by, Proof::Votes(first, second))
     }
 
     /// Returns an equivocation for each voter that signed both certificates, if they conflict.
@@ -120,14 +120,14 @@ impl Lie {
     /// Returns the equivocation of the node in slot `by`, if its two commit statements conflict.
     #[must_use]
     pub fn in_stored(by: Slot, one: (CommitStatement, Signature), other: (CommitStatement, Signature)) -> Option<Self> {
-        let (first, second) = sorted(one, other, |(stored, _)| stored.digest());
-        Self::checked(by, Proof::Stored(first, second))
+        let (first, second) = order_by_hash(one, other, |(stored, _)| stored.digest());
+        Self::if_conflicting(by, Proof::Stored(first, second))
     }
 
     /// Returns the misbehaviour if the statements conflict. Does not verify their signatures.
-    fn checked(by: Slot, proof: Proof) -> Option<Self> {
+    fn if_conflicting(by: Slot, proof: Proof) -> Option<Self> {
         let lie = Self { by, proof };
-        lie.conflict().is_ok().then_some(lie)
+        lie.find_conflict().is_ok().then_some(lie)
     }
 
     /// Checks that the statements belong to `network` and conflict, and summarises them. Does not verify their
@@ -135,7 +135,7 @@ impl Lie {
     ///
     /// # Errors
     /// If a statement is from another network, or an honest node could have made the statements.
-    pub fn judge(&self, network: NetworkId) -> Result<Said, EvidenceFault> {
+    pub fn check_conflict(&self, network: NetworkId) -> Result<Said, EvidenceFault> {
         let networks = match &self.proof {
             Proof::Blocks(first, second) => [first.header.network, second.header.network],
             Proof::Votes(first, second) => [first.0.network, second.0.network],
@@ -145,7 +145,7 @@ impl Lie {
         if networks != [network, network] {
             return Err(EvidenceFault::WrongNetwork);
         }
-        self.conflict().map_err(EvidenceFault::NoLie)
+        self.find_conflict().map_err(EvidenceFault::NoLie)
     }
 
     /// For a wrong result, verifies the certified header that contradicts it. The other kinds need no certificate.
@@ -157,25 +157,25 @@ impl Lie {
     }
 
     /// Summarises the conflict, or returns the reason why an honest node could have made the statements.
-    fn conflict(&self) -> Result<Said, &'static str> {
-        if let (first, Some(second)) = self.signed()
+    fn find_conflict(&self) -> Result<Said, &'static str> {
+        if let (first, Some(second)) = self.signatures()
             && first.0 >= second.0
         {
             return Err("the statements are identical or in the wrong order");
         }
         match &self.proof {
-            Proof::Blocks(first, second) => two_blocks(self.by, &first.header, &second.header),
-            Proof::Votes((first, _), (second, _)) => two_votes(self.by, *first, *second),
-            Proof::Stored((first, _), (second, _)) => two_stored(first, second),
+            Proof::Blocks(first, second) => check_two_blocks(self.by, &first.header, &second.header),
+            Proof::Votes((first, _), (second, _)) => check_two_votes(self.by, *first, *second),
+            Proof::Stored((first, _), (second, _)) => check_two_commit_statements(first, second),
             Proof::Result(result) if result.said.header.proposer != self.by => {
                 Err("the block was proposed by another node")
             }
-            Proof::Result(result) => Ok(result.said()),
+            Proof::Result(result) => Ok(result.to_offence()),
         }
     }
 
     /// The signed hash and the signature of each statement.
-    pub(crate) fn signed(&self) -> ((Hash, Signature), Option<(Hash, Signature)>) {
+    pub(crate) fn signatures(&self) -> ((Hash, Signature), Option<(Hash, Signature)>) {
         let header = |signed: &SignedHeader| (signed.header.hash(), signed.signature);
         let vote = |(vote, signature): &(VoteStatement, Signature)| (vote.hash(), *signature);
         let stored = |(stored, signature): &(CommitStatement, Signature)| (stored.digest(), *signature);
@@ -220,7 +220,7 @@ pub fn votes_in(opening: &Block, last: BlockId) -> Vec<(VoteStatement, Signature
     entries.iter().map(vote).collect()
 }
 
-fn sorted<T>(one: T, other: T, hash: impl Fn(&T) -> Hash) -> (T, T) {
+fn order_by_hash<T>(one: T, other: T, hash: impl Fn(&T) -> Hash) -> (T, T) {
     if hash(&one) <= hash(&other) {
         (one, other)
     } else {
@@ -228,7 +228,7 @@ fn sorted<T>(one: T, other: T, hash: impl Fn(&T) -> Hash) -> (T, T) {
     }
 }
 
-pub(super) fn id(header: &Header) -> BlockId {
+pub(super) fn header_id(header: &Header) -> BlockId {
     BlockId {
         height: header.height,
         term: header.term,
@@ -237,7 +237,7 @@ pub(super) fn id(header: &Header) -> BlockId {
 }
 
 /// An honest leader proposes one block for each height of its term, and opens the term once.
-fn two_blocks(by: Slot, first: &Header, second: &Header) -> Result<Said, &'static str> {
+fn check_two_blocks(by: Slot, first: &Header, second: &Header) -> Result<Said, &'static str> {
     if [first.proposer, second.proposer] != [by, by] {
         return Err("a block was proposed by another node");
     }
@@ -254,14 +254,14 @@ fn two_blocks(by: Slot, first: &Header, second: &Header) -> Result<Said, &'stati
         return Err("two membership blocks may be two forced recoveries that the organisations approved");
     }
     Ok(Said::Blocks {
-        first: id(first),
-        second: id(second),
+        first: header_id(first),
+        second: header_id(second),
     })
 }
 
 /// An honest voter votes for one candidate in a term. It may repeat the vote, even if the candidate now reports a
 /// different last block. That is the candidate's misbehaviour, which its two opening blocks would prove.
-fn two_votes(by: Slot, first: VoteStatement, second: VoteStatement) -> Result<Said, &'static str> {
+fn check_two_votes(by: Slot, first: VoteStatement, second: VoteStatement) -> Result<Said, &'static str> {
     if [first.voter, second.voter] != [by, by] {
         return Err("a vote was cast by another node");
     }
@@ -275,7 +275,7 @@ fn two_votes(by: Slot, first: VoteStatement, second: VoteStatement) -> Result<Sa
 }
 
 /// An honest voter signs one block for each height and term, even across restarts.
-fn two_stored(first: &CommitStatement, second: &CommitStatement) -> Result<Said, &'static str> {
+fn check_two_commit_statements(first: &CommitStatement, second: &CommitStatement) -> Result<Said, &'static str> {
     if (first.engine, first.view) != (second.engine, second.view) {
         return Err("the blocks were stored in different terms");
     }

@@ -8,7 +8,7 @@ use quipu_crypto::id::{BlockId, Height, Term};
 use quipu_crypto::merkle::MAX_PATH;
 use serde::{Deserialize, Serialize};
 
-use super::misbehaviour::id;
+use super::misbehaviour::header_id;
 use super::{EvidenceFault, Said, SignedHeader};
 use crate::codec;
 use crate::receipt::{Attested, Named, Naming, Voters};
@@ -33,33 +33,33 @@ pub struct FalseResult {
 }
 
 impl FalseResult {
-    pub(super) fn said(&self) -> Said {
+    pub(super) fn to_offence(&self) -> Said {
         Said::Result {
-            block: id(&self.said.header),
-            executed: self.height(),
+            block: header_id(&self.said.header),
+            executed: self.executed_height(),
         }
     }
 
-    fn height(&self) -> Height {
+    fn executed_height(&self) -> Height {
         self.said.header.executed.height
     }
 
     /// Checks that a majority, verified starting from `voters`, certified a different result for the same blocks.
     pub(super) fn check_certified(&self, voters: Voters) -> Result<(), EvidenceFault> {
-        let (_, certified) = voters.hear(&self.certified)?;
-        let naming = certified.naming(self.naming.as_ref())?;
+        let (_, certified) = voters.verify_certified_header(&self.certified)?;
+        let naming = certified.result_header(self.naming.as_ref())?;
         let last = BlockId {
-            height: self.height(),
+            height: self.executed_height(),
             term: Term::ZERO,
             hash: self.executed,
         };
         let said = Named {
-            id: id(&self.said.header),
+            id: header_id(&self.said.header),
             header: self.said.header.clone(),
         };
-        said.expect_below(last, &self.path)?;
-        naming.expect_below(last, &self.naming_path)?;
-        if naming.header.executed.height != self.height() {
+        said.check_ancestor(last, &self.path)?;
+        naming.check_ancestor(last, &self.naming_path)?;
+        if naming.header.executed.height != self.executed_height() {
             return Err(EvidenceFault::NoLie("the certified result is for another height"));
         }
         if naming.header.executed == self.said.header.executed {

@@ -51,7 +51,7 @@ impl Crew for Alone {
 }
 
 /// The number of keys or transaction ids in one read from the [`StateView`].
-const LOAD: usize = 128;
+const LOAD_BATCH_SIZE: usize = 128;
 
 /// One batch of a read from the [`StateView`]: either its request or its response.
 enum Piece<V, S> {
@@ -63,7 +63,7 @@ enum Piece<V, S> {
 pub(super) type Loaded = (Vec<Option<Held>>, Vec<bool>);
 
 /// Reads a block's keys and replay-protection entries in parallel batches.
-pub(super) fn load<V>(
+pub(super) fn load_parallel<V>(
     crew: &impl Crew,
     view: &V,
     digesting: Digesting,
@@ -74,9 +74,9 @@ where
     V: StateView + Sync,
     V::Error: Send,
 {
-    let values = keys.chunks(LOAD).map(Piece::Values);
-    let pieces: Vec<_> = values.chain(ids.chunks(LOAD).map(Piece::Seen)).collect();
-    let answers = spread(crew, &pieces, |piece| match piece {
+    let values = keys.chunks(LOAD_BATCH_SIZE).map(Piece::Values);
+    let pieces: Vec<_> = values.chain(ids.chunks(LOAD_BATCH_SIZE).map(Piece::Seen)).collect();
+    let answers = map_parallel(crew, &pieces, |piece| match piece {
         Piece::Values(keys) => view.values(keys, digesting).map(Piece::Values),
         Piece::Seen(ids) => view.seen(ids).map(Piece::Seen),
     });
@@ -91,13 +91,13 @@ where
 }
 
 /// Applies `work` to each item in parallel and returns the results in input order.
-fn spread<P: Sync, T: Send>(crew: &impl Crew, pieces: &[P], work: impl Fn(&P) -> T + Sync) -> Vec<T> {
+fn map_parallel<P: Sync, T: Send>(crew: &impl Crew, pieces: &[P], work: impl Fn(&P) -> T + Sync) -> Vec<T> {
     let next = AtomicUsize::new(0);
     let done = Mutex::new(Vec::with_capacity(pieces.len()));
     crew.share(|| {
-        while let Some((index, piece)) = turn(&next, pieces) {
+        while let Some((index, piece)) = claim_next(&next, pieces) {
             let made = work(piece);
-            locked(&done).push((index, made));
+            lock_ignoring_poison(&done).push((index, made));
         }
     });
     let mut done = done.into_inner().unwrap_or_else(PoisonError::into_inner);
@@ -105,14 +105,14 @@ fn spread<P: Sync, T: Send>(crew: &impl Crew, pieces: &[P], work: impl Fn(&P) ->
     done.into_iter().map(|(_, made)| made).collect()
 }
 
-fn turn<'p, P>(next: &AtomicUsize, pieces: &'p [P]) -> Option<(usize, &'p P)> {
+fn claim_next<'p, P>(next: &AtomicUsize, pieces: &'p [P]) -> Option<(usize, &'p P)> {
     let index = next.fetch_add(1, Ordering::Relaxed);
     pieces.get(index).map(|piece| (index, piece))
 }
 
 /// Runs each transaction under its locks, and adds each key to the state hash once its last transaction has finished.
-pub(super) fn run<'b>(crew: &impl Crew, plan: &Plan<'b>, slots: Vec<Slot<'b>>) -> Ran<'b> {
-    let locks = Locks::new(plan.transactions.len(), slots.len(), plan.requests());
+pub(super) fn run_parallel<'b>(crew: &impl Crew, plan: &Plan<'b>, slots: Vec<Slot<'b>>) -> Ran<'b> {
+    let locks = Locks::new(plan.transactions.len(), slots.len(), plan.lock_requests());
     let slots: Vec<Mutex<Slot<'b>>> = slots.into_iter().map(Mutex::new).collect();
     let done = Mutex::new((Vec::with_capacity(plan.transactions.len()), LatticeHash::new()));
     crew.share(|| {
@@ -121,16 +121,16 @@ pub(super) fn run<'b>(crew: &impl Crew, plan: &Plan<'b>, slots: Vec<Slot<'b>>) -
         let run = |number: usize| {
             if let Some(planned) = plan.transactions.get(number) {
                 let mut slots = slots.as_slice();
-                settled.push((number, plan.settle(planned, &mut slots, &mut pending)));
+                settled.push((number, plan.execute_transaction(planned, &mut slots, &mut pending)));
             }
         };
         let last = |slot: usize| {
             slots
                 .as_slice()
-                .visit(slot, |slot| slot.account(plan.digesting, &mut difference));
+                .visit(slot, |slot| slot.update_state_hash(plan.digesting, &mut difference));
         };
         locks.work(run, last);
-        let mut done = locked(&done);
+        let mut done = lock_ignoring_poison(&done);
         done.0.append(&mut settled);
         done.1.combine(&difference);
     });
@@ -150,11 +150,11 @@ pub(super) fn run<'b>(crew: &impl Crew, plan: &Plan<'b>, slots: Vec<Slot<'b>>) -
 /// mutex.
 impl<'b> Slots<'b> for &[Mutex<Slot<'b>>] {
     fn visit<R>(&mut self, slot: usize, visit: impl FnOnce(&mut Slot<'b>) -> R) -> Option<R> {
-        self.get(slot).map(|slot| visit(&mut locked(slot)))
+        self.get(slot).map(|slot| visit(&mut lock_ignoring_poison(slot)))
     }
 }
 
 /// Ignores poisoning: the thread pool propagates the panic, so the inconsistent data is never used.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

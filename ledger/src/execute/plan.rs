@@ -32,7 +32,7 @@ pub(super) struct Slot<'b> {
 
 impl Slot<'_> {
     /// Creates a cell for each key, with its value from before the block.
-    pub(super) fn all(keys: Vec<StateKey>, values: Vec<Option<Held>>) -> Vec<Self> {
+    pub(super) fn from_loaded(keys: Vec<StateKey>, values: Vec<Option<Held>>) -> Vec<Self> {
         let slots = keys.into_iter().zip(values);
         let slot = |(key, before)| Self {
             key,
@@ -51,7 +51,7 @@ impl Slot<'_> {
     }
 
     /// If the key was written, removes its old value from `difference` and adds its new one.
-    pub(super) fn account(&self, digesting: Digesting, difference: &mut LatticeHash) {
+    pub(super) fn update_state_hash(&self, digesting: Digesting, difference: &mut LatticeHash) {
         if self.written.is_empty() {
             return;
         }
@@ -92,7 +92,7 @@ pub(super) struct Planned<'b> {
     transaction: &'b SignedTransaction,
     position: u32,
     /// The reason for failure, if the transaction is expired or a duplicate.
-    decided: Option<Reason>,
+    early_failure: Option<Reason>,
     /// The transaction's range of [`ExecutionPlan::operands`].
     operands: Range<usize>,
 }
@@ -133,15 +133,15 @@ pub(super) struct Plan<'b> {
 }
 
 /// Returns the block's distinct keys in sorted order, and for each operation the index of its key in that list.
-pub(super) fn keys(block: &Block) -> (Vec<StateKey>, Vec<usize>) {
+pub(super) fn collect_keys(block: &Block) -> (Vec<StateKey>, Vec<usize>) {
     let operations = block.transactions().iter().flat_map(|tx| &tx.body().operations);
     let mut named: Vec<(&Operation, usize)> = operations.zip(0..).collect();
     let mut operands = vec![0; named.len()];
-    named.sort_unstable_by(|(a, at), (b, bt)| in_store(a, b).then(at.cmp(bt)));
+    named.sort_unstable_by(|(a, at), (b, bt)| compare_keys(a, b).then(at.cmp(bt)));
     let mut keys: Vec<StateKey> = Vec::with_capacity(named.len());
     let mut last: Option<&Operation> = None;
     for (operation, at) in named {
-        if last.is_none_or(|last| in_store(last, operation).is_ne()) {
+        if last.is_none_or(|last| compare_keys(last, operation).is_ne()) {
             keys.push(StateKey::new(operation.namespace(), operation.key()));
             last = Some(operation);
         }
@@ -153,7 +153,7 @@ pub(super) fn keys(block: &Block) -> (Vec<StateKey>, Vec<usize>) {
 }
 
 /// Compares the keys of two operations in the order of [`StateKey`].
-fn in_store(a: &Operation, b: &Operation) -> Ordering {
+fn compare_keys(a: &Operation, b: &Operation) -> Ordering {
     let (left, right) = (a.namespace().as_str(), b.namespace().as_str());
     let namespaces = left.len().cmp(&right.len()).then_with(|| left.cmp(right));
     namespaces.then_with(|| a.key().cmp(b.key()))
@@ -179,16 +179,16 @@ impl<'b> Plan<'b> {
             first: Vec::new(),
             expired: Vec::new(),
         };
-        let again = again(ids);
+        let again = mark_duplicates(ids);
         let known = ids.iter().zip(seen.iter().zip(again));
         let mut start: usize = 0;
         for ((transaction, position), (entry, (seen, again))) in block.transactions().iter().zip(0..).zip(known) {
             let end = start.saturating_add(transaction.body().operations.len());
-            let decided = plan.decide(*entry, position, *seen, again);
+            let decided = plan.check_expiry_and_replay(*entry, position, *seen, again);
             plan.transactions.push(Planned {
                 transaction,
                 position,
-                decided,
+                early_failure: decided,
                 operands: start..end,
             });
             start = end;
@@ -196,7 +196,7 @@ impl<'b> Plan<'b> {
         plan
     }
 
-    fn decide(&mut self, entry: Remembered, position: u32, seen: bool, again: bool) -> Option<Reason> {
+    fn check_expiry_and_replay(&mut self, entry: Remembered, position: u32, seen: bool, again: bool) -> Option<Reason> {
         if self.time >= entry.expires_at {
             if !again {
                 self.expired.push(position);
@@ -212,13 +212,13 @@ impl<'b> Plan<'b> {
 
     /// The lock requests of all transactions that need to run, in block order. A transaction requests each of its keys
     /// once, exclusively if it writes the key.
-    pub(super) fn requests(&self) -> Vec<Request> {
+    pub(super) fn lock_requests(&self) -> Vec<Request> {
         let mut requests: Vec<Request> = Vec::with_capacity(self.operands.len());
         let running = self
             .transactions
             .iter()
             .enumerate()
-            .filter(|(_, planned)| planned.decided.is_none());
+            .filter(|(_, planned)| planned.early_failure.is_none());
         for (transaction, planned) in running {
             let from = requests.len();
             for (operation, lock) in planned.operations().zip(self.operands_of(planned)) {
@@ -233,7 +233,7 @@ impl<'b> Plan<'b> {
                     mode,
                 });
             }
-            once_each(&mut requests, from);
+            dedup_requests(&mut requests, from);
         }
         requests
     }
@@ -243,15 +243,15 @@ impl<'b> Plan<'b> {
     }
 
     /// Executes one transaction. No other thread may modify its keys meanwhile. `pending` is a reusable scratch buffer.
-    pub(super) fn settle(
+    pub(super) fn execute_transaction(
         &self,
         planned: &Planned<'b>,
         slots: &mut impl Slots<'b>,
         pending: &mut Vec<Pending<'b>>,
     ) -> Settled {
-        let outcome = match planned.decided {
+        let outcome = match planned.early_failure {
             Some(reason) => Err(reason),
-            None => self.run(planned, slots, pending),
+            None => self.check_and_apply(planned, slots, pending),
         };
         let outcome = outcome.map_or_else(Outcome::Failed, |()| Outcome::Applied);
         let result = TransactionResult {
@@ -265,7 +265,7 @@ impl<'b> Plan<'b> {
     }
 
     /// Runs the checks from [`Reason::ExpiryTooFar`] onwards, and then the operations.
-    fn run(
+    fn check_and_apply(
         &self,
         planned: &Planned<'b>,
         slots: &mut impl Slots<'b>,
@@ -287,13 +287,15 @@ impl<'b> Plan<'b> {
                 Operation::Put { value, .. } => Some(StoredRef { version, value }),
                 Operation::Delete { .. } => None,
                 Operation::Require { condition, .. } => {
-                    if !sees(*slot, slots, pending, |found| holds(condition, found, self.digesting)) {
+                    if !test_current_value(*slot, slots, pending, |found| {
+                        is_satisfied(condition, found, self.digesting)
+                    }) {
                         return Err(Reason::RequirementFailed { operation: index });
                     }
                     continue;
                 }
             };
-            pend(
+            buffer_write(
                 pending,
                 Pending {
                     slot: *slot,
@@ -323,7 +325,7 @@ impl<'b> Planned<'b> {
 }
 
 /// Returns, for each id, whether it also occurs earlier in the block, with any outcome.
-fn again(ids: &[Remembered]) -> Vec<bool> {
+fn mark_duplicates(ids: &[Remembered]) -> Vec<bool> {
     let mut sorted: Vec<(&Remembered, usize)> = ids.iter().zip(0..).collect();
     sorted.sort_unstable_by_key(|(entry, at)| (entry.id, *at));
     let mut again = vec![false; ids.len()];
@@ -339,7 +341,7 @@ fn again(ids: &[Remembered]) -> Vec<bool> {
 }
 
 /// Deduplicates `requests[from..]`, keeping the strongest mode for each lock.
-fn once_each(requests: &mut Vec<Request>, from: usize) {
+fn dedup_requests(requests: &mut Vec<Request>, from: usize) {
     if requests.len().saturating_sub(from) < 2 {
         return;
     }
@@ -350,7 +352,7 @@ fn once_each(requests: &mut Vec<Request>, from: usize) {
 }
 
 /// Evaluates `judge` on a key's current value, taking the transaction's own buffered writes into account.
-fn sees<'b>(
+fn test_current_value<'b>(
     slot: usize,
     slots: &mut impl Slots<'b>,
     pending: &[Pending<'b>],
@@ -362,14 +364,14 @@ fn sees<'b>(
     }
 }
 
-fn pend<'b>(pending: &mut Vec<Pending<'b>>, write: Pending<'b>) {
+fn buffer_write<'b>(pending: &mut Vec<Pending<'b>>, write: Pending<'b>) {
     match pending.iter_mut().find(|earlier| earlier.slot == write.slot) {
         Some(earlier) => *earlier = write,
         None => pending.push(write),
     }
 }
 
-fn holds(condition: &Condition, found: Option<Found<'_>>, digesting: Digesting) -> bool {
+fn is_satisfied(condition: &Condition, found: Option<Found<'_>>, digesting: Digesting) -> bool {
     match (condition, found) {
         (Condition::Absent, found) => found.is_none(),
         (Condition::Present, found) => found.is_some(),

@@ -16,7 +16,7 @@ use crate::certificate::Certificate;
 use crate::codec::{self, DecodeError};
 use crate::limits::{MAX_CERTIFICATE_BYTES, MAX_EXPORT_RECORD_BYTES, MAX_HEADER_BYTES};
 
-const PIECE_BYTES: usize = 256 * 1024;
+const READ_BUFFER_BYTES: usize = 256 * 1024;
 
 /// A block read from an export, with its body not yet decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub struct Reader<R> {
     /// A record that was read ahead in search of a certificate, and turned out to be something else.
     next: Option<Result<Record, ExportError>>,
     /// The byte offset of the last record that was read.
-    begins: u64,
+    record_offset: u64,
     /// The number of bytes read so far.
     read: u64,
     ended: bool,
@@ -73,13 +73,13 @@ pub enum ExportError {
     )]
     Lines,
     /// The input ends before the end marker.
-    #[error("the export is truncated: {}", whole(*.last))]
+    #[error("the export is truncated: {}", describe_intact_part(*.last))]
     Cut {
         /// The last complete block, if any.
         last: Option<BlockId>,
     },
     /// A record is invalid or out of place.
-    #[error("{fault} (in the record at byte {begins}; {})", whole(*.last))]
+    #[error("{fault} (in the record at byte {begins}; {})", describe_intact_part(*.last))]
     Fault {
         /// The byte offset of the record.
         begins: u64,
@@ -121,7 +121,7 @@ pub enum ExportFault {
     BehindEnd,
 }
 
-fn whole(last: Option<BlockId>) -> String {
+fn describe_intact_part(last: Option<BlockId>) -> String {
     last.map_or_else(
         || "it contains no complete block".to_owned(),
         |last| format!("it is intact up to block {}", last.height),
@@ -135,15 +135,15 @@ impl<R: Read> Reader<R> {
     /// If the input is not an export or cannot be read.
     pub fn begin(input: R) -> Result<Self, ExportError> {
         let mut reader = Self {
-            input: BufReader::with_capacity(PIECE_BYTES, input),
+            input: BufReader::with_capacity(READ_BUFFER_BYTES, input),
             last: None,
             next: None,
-            begins: 0,
+            record_offset: 0,
             read: 0,
             ended: false,
         };
         let mut title = Vec::new();
-        match reader.fill(&mut title, EXPORT_TITLE.len()) {
+        match reader.read_bytes(&mut title, EXPORT_TITLE.len()) {
             Ok(()) if title == EXPORT_TITLE => Ok(reader),
             Err(ExportError::Input(error)) => Err(ExportError::Input(error)),
             _ if title.starts_with(b"{") => Err(ExportError::Lines),
@@ -158,15 +158,15 @@ impl<R: Read> Reader<R> {
     }
 
     /// Reads the next block and its certificate. Returns `None` at the end marker.
-    fn block(&mut self) -> Result<Option<Exported>, ExportError> {
-        let bytes = match self.next.take().unwrap_or_else(|| self.record())? {
+    fn read_block(&mut self) -> Result<Option<Exported>, ExportError> {
+        let bytes = match self.next.take().unwrap_or_else(|| self.read_record())? {
             Record::Block(bytes) => bytes,
-            Record::Certificate(_) => return Err(self.fault(ExportFault::Certificate)),
-            Record::End { height, hash } => return self.end(height, hash).map(|()| None),
+            Record::Certificate(_) => return Err(self.record_error(ExportFault::Certificate)),
+            Record::End { height, hash } => return self.check_end_marker(height, hash).map(|()| None),
         };
-        let mut block = self.judge(&bytes).map_err(|fault| self.fault(fault))?;
+        let mut block = self.parse_block(&bytes).map_err(|fault| self.record_error(fault))?;
         self.last = Some(block.id);
-        match self.record() {
+        match self.read_record() {
             Ok(Record::Certificate(certificate))
                 if (certificate.height, certificate.hash) == (block.id.height, block.id.hash) =>
             {
@@ -178,7 +178,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// Decodes a block's header and checks that it has the next height.
-    fn judge(&self, bytes: &[u8]) -> Result<Exported, ExportFault> {
+    fn parse_block(&self, bytes: &[u8]) -> Result<Exported, ExportFault> {
         let (header, signature, body) = Block::split(bytes)?;
         let Header { height, term, .. } = codec::decode(&header, MAX_HEADER_BYTES)?;
         let expected = self.last.map_or(Height::ZERO, |last| last.height.next());
@@ -197,49 +197,49 @@ impl<R: Read> Reader<R> {
     }
 
     /// Checks that the end marker identifies the last block and that nothing follows it.
-    fn end(&mut self, height: Height, hash: Hash) -> Result<(), ExportError> {
+    fn check_end_marker(&mut self, height: Height, hash: Hash) -> Result<(), ExportError> {
         if self.last.map(|last| (last.height, last.hash)) != Some((height, hash)) {
-            return Err(self.fault(ExportFault::End));
+            return Err(self.record_error(ExportFault::End));
         }
-        match self.fill(&mut Vec::new(), 1) {
-            Ok(()) => Err(self.fault(ExportFault::BehindEnd)),
+        match self.read_bytes(&mut Vec::new(), 1) {
+            Ok(()) => Err(self.record_error(ExportFault::BehindEnd)),
             Err(ExportError::Cut { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    fn record(&mut self) -> Result<Record, ExportError> {
-        self.begins = self.read;
-        let length = usize::try_from(self.length()?).unwrap_or(usize::MAX);
+    fn read_record(&mut self) -> Result<Record, ExportError> {
+        self.record_offset = self.read;
+        let length = usize::try_from(self.read_length()?).unwrap_or(usize::MAX);
         let cap = MAX_EXPORT_RECORD_BYTES;
         if length > cap {
-            return Err(self.fault(DecodeError::TooLong { length, cap }.into()));
+            return Err(self.record_error(DecodeError::TooLong { length, cap }.into()));
         }
         let mut bytes = Vec::new();
-        self.fill(&mut bytes, length)?;
-        let record = codec::decode(&bytes, cap).map_err(|error| self.fault(error.into()))?;
+        self.read_bytes(&mut bytes, length)?;
+        let record = codec::decode(&bytes, cap).map_err(|error| self.record_error(error.into()))?;
         // One extra byte for the variant tag.
         let cap = MAX_CERTIFICATE_BYTES.saturating_add(1);
         if matches!(record, Record::Certificate(_)) && length > cap {
-            return Err(self.fault(DecodeError::TooLong { length, cap }.into()));
+            return Err(self.record_error(DecodeError::TooLong { length, cap }.into()));
         }
         Ok(record)
     }
 
     /// Reads a record's varint length prefix.
-    fn length(&mut self) -> Result<u32, ExportError> {
+    fn read_length(&mut self) -> Result<u32, ExportError> {
         let mut bytes = Vec::with_capacity(5);
         loop {
-            self.fill(&mut bytes, 1)?;
+            self.read_bytes(&mut bytes, 1)?;
             // A 32-bit varint has at most five bytes.
             if bytes.last().is_some_and(|byte| byte & 0x80 == 0) || bytes.len() == 5 {
-                return codec::decode(&bytes, 5).map_err(|error| self.fault(error.into()));
+                return codec::decode(&bytes, 5).map_err(|error| self.record_error(error.into()));
             }
         }
     }
 
     /// Appends the next `count` bytes of the input to `bytes`.
-    fn fill(&mut self, bytes: &mut Vec<u8>, count: usize) -> Result<(), ExportError> {
+    fn read_bytes(&mut self, bytes: &mut Vec<u8>, count: usize) -> Result<(), ExportError> {
         let wanted = u64::try_from(count).unwrap_or(u64::MAX);
         match self.input.by_ref().take(wanted).read_to_end(bytes) {
             Ok(read) if read == count => {
@@ -251,9 +251,9 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    const fn fault(&self, fault: ExportFault) -> ExportError {
+    const fn record_error(&self, fault: ExportFault) -> ExportError {
         ExportError::Fault {
-            begins: self.begins,
+            begins: self.record_offset,
             last: self.last,
             fault,
         }
@@ -268,7 +268,7 @@ impl<R: Read> Iterator for Reader<R> {
         if self.ended {
             return None;
         }
-        let block = self.block().transpose();
+        let block = self.read_block().transpose();
         self.ended = !matches!(block, Some(Ok(_)));
         block
     }

@@ -45,9 +45,9 @@ impl Default for Current {
 
 impl Current {
     /// Applies newly appended entries. `from` is the journal index of the first one.
-    pub(super) fn follow(&mut self, from: u64, entries: &[Entry]) {
+    pub(super) fn apply_appended(&mut self, from: u64, entries: &[Entry]) {
         for (entry, index) in entries.iter().zip(from..) {
-            if entry.holds() {
+            if entry.starts_active() {
                 let link = entry.link.clone();
                 self.0.insert(entry.key.clone(), Place { index, link });
             } else {
@@ -78,7 +78,11 @@ impl Places for Current {
 ///
 /// # Errors
 /// Only if `places` fails.
-pub fn entries<P: Places>(places: &mut P, height: Height, changes: &[Change<'_>]) -> Result<Vec<Entry>, P::Error> {
+pub fn entries_for_block<P: Places>(
+    places: &mut P,
+    height: Height,
+    changes: &[Change<'_>],
+) -> Result<Vec<Entry>, P::Error> {
     let known = changes.iter().filter(|change| change.before.is_some());
     let known: Vec<&StateKey> = known.map(|change| &change.key).collect();
     let mut before = places.places(&known)?.into_iter();
@@ -112,10 +116,10 @@ impl<P: Places> Links<'_, P> {
         let (next, since) = match (before, value.is_some()) {
             (Some(Place { link, .. }), true) => (link.next, link.since),
             (Some(Place { link, .. }), false) => {
-                self.follow(key, link.next)?;
+                self.relink_predecessor(key, link.next)?;
                 (None, self.height)
             }
-            (None, true) => (self.follow(key, Some(key.clone()))?, self.height),
+            (None, true) => (self.relink_predecessor(key, Some(key.clone()))?, self.height),
             // The key exists neither before nor after the block.
             (None, false) => return Ok(()),
         };
@@ -137,7 +141,7 @@ impl<P: Places> Links<'_, P> {
     }
 
     /// Sets the successor of `key`'s predecessor to `next`, and returns its previous successor.
-    fn follow(&mut self, key: &StateKey, next: Option<StateKey>) -> Result<Option<StateKey>, P::Error> {
+    fn relink_predecessor(&mut self, key: &StateKey, next: Option<StateKey>) -> Result<Option<StateKey>, P::Error> {
         let reaches = |entry: &Entry| entry.link.next.as_ref().is_none_or(|next| next >= key);
         let last = self.last.and_then(|last| self.entries.get(last));
         if !last.is_some_and(reaches) {
@@ -157,7 +161,7 @@ impl<P: Places> Links<'_, P> {
     }
 
     fn push(&mut self, entry: Entry) {
-        if entry.holds() {
+        if entry.starts_active() {
             self.last = Some(self.entries.len());
         }
         self.entries.push(entry);

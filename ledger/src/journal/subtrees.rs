@@ -12,15 +12,15 @@ use quipu_crypto::merkle::{self, Frontier, Tree};
 use super::{Current, Entry};
 
 /// The number of journal entries in a full subtree.
-pub const PIECE: u64 = 256;
+pub const SUBTREE_ENTRIES: u64 = 256;
 /// The size of a subtree's bitmap in bytes.
-const BITS: usize = 32;
+const BITMAP_BYTES: usize = 32;
 
 /// The active bits and Merkle root of one fixed-size group of journal entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
     /// The active bits. Entry `i` of the subtree has bit `i % 8` (least significant first) of byte `i / 8`.
-    pub bits: [u8; BITS],
+    pub bits: [u8; BITMAP_BYTES],
     /// The Merkle root of the entries, or zero until the subtree is full.
     pub root: Hash,
 }
@@ -28,7 +28,7 @@ pub struct Piece {
 impl Default for Piece {
     fn default() -> Self {
         Self {
-            bits: [0; BITS],
+            bits: [0; BITMAP_BYTES],
             root: Hash::ZERO,
         }
     }
@@ -36,13 +36,13 @@ impl Default for Piece {
 
 impl Piece {
     /// Length of [`Self::to_bytes`].
-    pub const LENGTH: usize = BITS + HASH_LENGTH;
+    pub const LENGTH: usize = BITMAP_BYTES + HASH_LENGTH;
 
     /// Encodes the subtree as its bits followed by its root.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; Self::LENGTH] {
         let mut bytes = [0; Self::LENGTH];
-        let (bits, root) = bytes.split_at_mut(BITS);
+        let (bits, root) = bytes.split_at_mut(BITMAP_BYTES);
         bits.copy_from_slice(&self.bits);
         root.copy_from_slice(self.root.as_bytes());
         bytes
@@ -51,27 +51,27 @@ impl Piece {
     /// Decodes the output of [`Self::to_bytes`]. Returns `None` if the length is wrong.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (bits, root) = bytes.split_first_chunk::<BITS>()?;
+        let (bits, root) = bytes.split_first_chunk::<BITMAP_BYTES>()?;
         let root = Hash::from_bytes(root.try_into().ok()?);
         Some(Self { bits: *bits, root })
     }
 
     /// Computes the leaf of a subtree's bitmap in the tree of active bits.
     #[must_use]
-    pub fn leaf(bits: &[u8; BITS]) -> Hash {
+    pub fn leaf(bits: &[u8; BITMAP_BYTES]) -> Hash {
         merkle::leaf(Context::JournalBits, bits)
     }
 
     /// Whether the entry at `index` is active. `index` is taken modulo the subtree size.
     #[must_use]
-    pub fn holds(bits: &[u8; BITS], index: u64) -> bool {
-        let (byte, mask) = place(index);
+    pub fn is_active(bits: &[u8; BITMAP_BYTES], index: u64) -> bool {
+        let (byte, mask) = bit_position(index);
         bits.get(byte).is_some_and(|byte| byte & mask != 0)
     }
 
     /// Sets or clears the active bit of the entry at `index`.
-    pub(crate) fn mark(&mut self, index: u64, holds: bool) {
-        let (byte, mask) = place(index);
+    pub(crate) fn set_active(&mut self, index: u64, holds: bool) {
+        let (byte, mask) = bit_position(index);
         if let Some(byte) = self.bits.get_mut(byte) {
             *byte = if holds { *byte | mask } else { *byte & !mask };
         }
@@ -79,15 +79,15 @@ impl Piece {
 }
 
 /// The byte offset and bit mask of an entry in its subtree's bitmap.
-fn place(index: u64) -> (usize, u8) {
-    let within = index.rem_euclid(PIECE);
+fn bit_position(index: u64) -> (usize, u8) {
+    let within = index.rem_euclid(SUBTREE_ENTRIES);
     let byte = usize::try_from(within.div_euclid(8)).unwrap_or(usize::MAX);
     (byte, 1 << within.rem_euclid(8))
 }
 
 /// Splits a journal index into a subtree number and an offset within that subtree.
-pub(crate) const fn piece_of(index: u64) -> (u64, u64) {
-    (index.div_euclid(PIECE), index.rem_euclid(PIECE))
+pub(crate) const fn subtree_of(index: u64) -> (u64, u64) {
+    (index.div_euclid(SUBTREE_ENTRIES), index.rem_euclid(SUBTREE_ENTRIES))
 }
 
 /// Computes the `state_root` of an execution commitment from the number of journal entries, the root of the entry tree,
@@ -103,7 +103,7 @@ pub fn state_root(size: u64, entries: &Hash, bits: &Hash) -> Hash {
 /// The in-memory part of the journal's two Merkle trees, as of the last executed block.
 #[derive(Clone, Debug)]
 pub struct Journal {
-    pieces: Vec<Piece>,
+    subtrees: Vec<Piece>,
     /// The Merkle frontier over the roots of the full subtrees.
     full: Frontier,
     /// The Merkle frontier over the entries of the last, partial subtree.
@@ -137,10 +137,10 @@ impl Journal {
             bits: Tree::new(pieces.iter().map(|piece| Piece::leaf(&piece.bits)).collect()),
             full: Frontier::new(),
             open,
-            size: whole.saturating_mul(PIECE),
-            pieces,
+            size: whole.saturating_mul(SUBTREE_ENTRIES),
+            subtrees: pieces,
         };
-        let roots = journal.pieces.iter().map(|piece| piece.root).zip(0..whole);
+        let roots = journal.subtrees.iter().map(|piece| piece.root).zip(0..whole);
         roots.for_each(|(root, _)| journal.full.push(root));
         journal.size = journal.size.saturating_add(journal.open.count());
         journal
@@ -162,23 +162,23 @@ impl Journal {
     pub fn append<'e>(&mut self, entries: impl IntoIterator<Item = (&'e Entry, &'e [u8])>) -> BTreeMap<u64, Piece> {
         let mut changed = BTreeMap::new();
         for (entry, bytes) in entries {
-            let (piece, _) = piece_of(self.size);
+            let (piece, _) = subtree_of(self.size);
             if let Some(index) = entry.supersedes {
-                self.mark(index, false, &mut changed);
+                self.set_active(index, false, &mut changed);
             }
-            self.mark(self.size, entry.holds(), &mut changed);
+            self.set_active(self.size, entry.starts_active(), &mut changed);
             self.open.push(Entry::leaf(bytes));
-            if self.open.count() == PIECE {
+            if self.open.count() == SUBTREE_ENTRIES {
                 let root = std::mem::take(&mut self.open).root();
                 self.full.push(root);
-                if let Some(piece) = self.piece(piece) {
+                if let Some(piece) = self.subtree_mut(piece) {
                     piece.root = root;
                 }
             }
             self.size = self.size.saturating_add(1);
         }
         for (number, piece) in &mut changed {
-            *piece = self.piece(*number).copied().unwrap_or_default();
+            *piece = self.subtree_mut(*number).copied().unwrap_or_default();
         }
         let leaves = changed.iter().filter_map(|(number, piece)| {
             let number = usize::try_from(*number).ok()?;
@@ -189,27 +189,27 @@ impl Journal {
     }
 
     /// Appends `entries` and applies them to `current`, from which they were computed. For use without a store.
-    pub fn keep(&mut self, current: &mut Current, entries: &[Entry]) {
-        current.follow(self.size, entries);
+    pub fn append_in_memory(&mut self, current: &mut Current, entries: &[Entry]) {
+        current.apply_appended(self.size, entries);
         let encoded: Vec<Vec<u8>> = entries.iter().map(Entry::encode).collect();
         self.append(entries.iter().zip(encoded.iter().map(Vec::as_slice)));
     }
 
-    fn mark(&mut self, index: u64, holds: bool, changed: &mut BTreeMap<u64, Piece>) {
-        let (number, within) = piece_of(index);
-        if let Some(piece) = self.piece(number) {
-            piece.mark(within, holds);
+    fn set_active(&mut self, index: u64, holds: bool, changed: &mut BTreeMap<u64, Piece>) {
+        let (number, within) = subtree_of(index);
+        if let Some(piece) = self.subtree_mut(number) {
+            piece.set_active(within, holds);
             changed.entry(number).or_default();
         }
     }
 
     /// Returns the subtree with this number, creating it if it is the next one.
-    fn piece(&mut self, number: u64) -> Option<&mut Piece> {
+    fn subtree_mut(&mut self, number: u64) -> Option<&mut Piece> {
         let number = usize::try_from(number).ok()?;
-        if number == self.pieces.len() {
-            self.pieces.push(Piece::default());
+        if number == self.subtrees.len() {
+            self.subtrees.push(Piece::default());
         }
-        self.pieces.get_mut(number)
+        self.subtrees.get_mut(number)
     }
 
     /// The `state_root` for the execution commitment, which covers both trees.

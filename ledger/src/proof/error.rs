@@ -41,9 +41,9 @@ pub enum ProofFault {
 impl ProofFault {
     /// Whether the proof is forged or corrupt, as opposed to valid but not meeting the verifier's policy.
     #[must_use]
-    pub const fn is_lie(&self) -> bool {
+    pub const fn is_invalid(&self) -> bool {
         match self {
-            Self::Certification(fault) => fault.is_lie(),
+            Self::Certification(fault) => fault.is_invalid(),
             Self::Past(_) => false,
             _ => true,
         }

@@ -10,7 +10,7 @@ use quipu_crypto::signature;
 use crate::block::{Executed, Header};
 use crate::certificate::Certificate;
 use crate::codec;
-use crate::evidence::{Evidence, FalseResult, Guilty, Held, Lie, OVERRULED_VERSION, Overruled, Proof, SignedHeader};
+use crate::evidence::{Evidence, FalseResult, Guilty, HALT_PROOF_VERSION, Held, Lie, Overruled, Proof, SignedHeader};
 use crate::prover::voter_path::Way;
 use crate::receipt::{Attested, Certification, Footing, Naming};
 use crate::store::{Store, StoreError};
@@ -30,11 +30,11 @@ impl Store {
         let mut with_key = Height::ZERO;
         let mut next = self.header_at(self.view()?.height())?.membership;
         loop {
-            if self.has_signed(&evidence.lie, with_key)? {
-                let mut way = Way::from(self, Height::ZERO)?;
-                way.lead(with_key)?;
+            if self.is_signed_by_accused(&evidence.lie, with_key)? {
+                let mut way = Way::starting_at(self, Height::ZERO)?;
+                way.advance_to(with_key)?;
                 if let Proof::Result(result) = &evidence.lie.proof {
-                    way.attest(&result.certified.certificate)?;
+                    way.certified_header(&result.certified.certificate)?;
                 }
                 evidence.steps = way.into_steps();
                 if let Ok(guilty) = evidence.verify(&genesis) {
@@ -49,9 +49,9 @@ impl Store {
     }
 
     /// Whether the first signature verifies under a key that the accused node has in the membership block at `height`.
-    fn has_signed(&self, lie: &Lie, height: Height) -> Result<bool, StoreError> {
+    fn is_signed_by_accused(&self, lie: &Lie, height: Height) -> Result<bool, StoreError> {
         let electorate = self.block(height)?.map(|block| block.electorate()).unwrap_or_default();
-        let ((hash, signature), _) = lie.signed();
+        let ((hash, signature), _) = lie.signatures();
         let mut voters = electorate.in_slot(lie.by);
         Ok(voters.any(|voter| signature::verify(&voter.key, &hash, &signature)))
     }
@@ -64,7 +64,7 @@ impl Store {
     pub fn false_result(&self, said: SignedHeader) -> Result<Option<Lie>, StoreError> {
         let (executed, end) = (said.header.executed, self.view()?.height());
         let is_here = executed.height < said.header.height && said.header.height <= end;
-        let Some(naming) = self.first_naming(executed.height, end)?.filter(|_| is_here) else {
+        let Some(naming) = self.first_result_header(executed.height, end)?.filter(|_| is_here) else {
             return Ok(None);
         };
         let named = self.header_at(naming)?.executed;
@@ -87,7 +87,7 @@ impl Store {
             path: self.chain_path(executed.height, said.header.height)?,
             naming_path: self.chain_path(executed.height, naming)?,
             naming: (naming < certified).then_some(below),
-            certified: self.attested(&certificate)?,
+            certified: self.certified_header(&certificate)?,
             said,
         };
         let proof = Proof::Result(Box::new(result));
@@ -96,7 +96,7 @@ impl Store {
 
     /// Builds the certification of `branch`, a sequence of headers whose last one `certificate` certifies. Returns
     /// `None` if the branch does not fork from the local chain, or contains a membership block.
-    fn certified_branch(
+    fn branch_certification(
         &self,
         branch: &[Header],
         certificate: &Certificate,
@@ -128,13 +128,13 @@ impl Store {
                 Vec::new()
             },
         };
-        let mut way = Way::from(self, Height::ZERO)?;
-        let is_new = way.approach(last.membership, certificate)?;
+        let mut way = Way::starting_at(self, Height::ZERO)?;
+        let is_new = way.advance_towards(last.membership, certificate)?;
         let certified = Attested {
             footing,
             certificate: certificate.clone(),
             roll: if is_new {
-                self.roll_of(last.membership, false)?
+                self.voter_set_proof(last.membership, false)?
             } else {
                 None
             },
@@ -157,7 +157,7 @@ impl Store {
         branch: &[Header],
         certificate: &Certificate,
     ) -> Result<Option<Overruled>, StoreError> {
-        let certified = self.certified_branch(branch, certificate)?;
+        let certified = self.branch_certification(branch, certificate)?;
         let Some((certified, height)) = certified.zip(branch.first().map(|first| first.height)) else {
             return Ok(None);
         };
@@ -174,7 +174,7 @@ impl Store {
             certified: own.map(Box::new),
         };
         Ok(Some(Overruled {
-            version: OVERRULED_VERSION,
+            version: HALT_PROOF_VERSION,
             held,
             certified,
         }))
@@ -191,7 +191,7 @@ impl Store {
         branch: &[Header],
         certificate: &Certificate,
     ) -> Result<Option<Overruled>, StoreError> {
-        let certified = self.certified_branch(branch, certificate)?;
+        let certified = self.branch_certification(branch, certificate)?;
         let block = self.block(found.height)?;
         let (Some(certified), Some(first), Some(block)) = (certified, branch.first(), block) else {
             return Ok(None);
@@ -202,7 +202,7 @@ impl Store {
             path: self.branch_path(found.height, first.height, &[])?,
         };
         Ok(Some(Overruled {
-            version: OVERRULED_VERSION,
+            version: HALT_PROOF_VERSION,
             held,
             certified,
         }))

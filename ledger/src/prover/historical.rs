@@ -36,7 +36,7 @@ pub(crate) struct Found {
     pub(crate) index: u64,
     pub(crate) entry: Entry,
     /// The index of the entry that superseded it, if the search came across one.
-    pub(crate) later: Option<u64>,
+    pub(crate) superseded_by: Option<u64>,
 }
 
 /// A reader for the state as it was after the block at `height`.
@@ -76,14 +76,14 @@ impl Store {
         limit: usize,
         max_bytes: usize,
     ) -> Result<PastPage, StoreError> {
-        let is_wanted = |key: &StateKey| question.asks(key) && end.is_none_or(|end| key.key() < end);
+        let is_wanted = |key: &StateKey| question.matches_key(key) && end.is_none_or(|end| key.key() < end);
         let view = self.view()?;
         let size = view.journal_size()?;
         if size == 0 {
             return Ok(PastPage::NoJournal);
         }
         let past = Past::new(view, size, size, height);
-        let begin = question.begins();
+        let begin = question.start_key();
         let Some(mut found) = past.find(&begin, true)? else {
             return Ok(PastPage::TooLongAgo);
         };
@@ -96,7 +96,9 @@ impl Store {
         loop {
             if let Some(key) = key.filter(is_wanted) {
                 let version = found.entry.link.version;
-                let value = past.value(&key, version)?.ok_or_else(|| past.view.no_entry(height))?;
+                let value = past
+                    .value(&key, version)?
+                    .ok_or_else(|| past.view.missing_entry_error(height))?;
                 bytes = bytes.saturating_add(key.as_bytes().len()).saturating_add(value.len());
                 page.items.push(state::Entry {
                     key: key.key().to_vec(),
@@ -128,7 +130,7 @@ impl Store {
 }
 
 /// Binary search for the first entry in `from..to` that was appended above `height`. Returns `to` if there is none.
-pub(crate) fn first_above(view: &ReadView<'_>, from: u64, to: u64, height: Height) -> Result<u64, StoreError> {
+pub(crate) fn first_entry_above(view: &ReadView<'_>, from: u64, to: u64, height: Height) -> Result<u64, StoreError> {
     let (mut from, mut to) = (from, to);
     while from < to {
         let middle = from.saturating_add(to.saturating_sub(from).div_euclid(2));
@@ -170,23 +172,23 @@ impl<'s> Past<'s> {
     /// `next` is true, the entry's successor link must also be valid at that height. Returns `None` if the budget of
     /// steps runs out.
     pub(crate) fn find(&self, key: &[u8], next: bool) -> Result<Option<Found>, StoreError> {
-        let place = self.view.place(key)?;
+        let place = self.view.current_entry(key)?;
         let mut found = Found {
             entry: self.view.entry(place.index)?,
             index: place.index,
-            later: None,
+            superseded_by: None,
         };
         let mut after = self.height;
         while let Some(left) = self.steps.get().checked_sub(1) {
             self.steps.set(left);
-            let Some(height) = self.changed(&found.entry, key, next, after)? else {
-                return self.reach_down(found).map(Some);
+            let Some(height) = self.first_change(&found.entry, key, next, after)? else {
+                return self.rewind_to_size(found).map(Some);
             };
-            match self.before(height, key)? {
+            match self.entry_before(height, key)? {
                 Some(earlier) => (found, after) = (earlier, self.height),
                 // That block only deleted the absent key, which leaves no journal entry.
                 None if height > after => after = height,
-                None => return Err(self.view.no_entry(height)),
+                None => return Err(self.view.missing_entry_error(height)),
             }
         }
         Ok(None)
@@ -194,7 +196,7 @@ impl<'s> Past<'s> {
 
     /// The first block above the reader's height that may have changed what `entry` says about `key`. Blocks up to
     /// `after` are already known not to have changed it.
-    fn changed(&self, entry: &Entry, key: &[u8], next: bool, after: Height) -> Result<Option<Height>, StoreError> {
+    fn first_change(&self, entry: &Entry, key: &[u8], next: bool, after: Height) -> Result<Option<Height>, StoreError> {
         let own = entry.key.as_ref().filter(|own| own.as_bytes() == key);
         match own {
             // The key may have been written many times since, so use its history to jump to the first write.
@@ -213,10 +215,10 @@ impl<'s> Past<'s> {
     /// Finds the entry that covered `key` just before the block at `height`. It is the one that the block superseded
     /// for the greatest key up to `key`; newly inserted keys supersede nothing. Returns `None` if the block only
     /// deleted an absent key.
-    fn before(&self, height: Height, key: &[u8]) -> Result<Option<Found>, StoreError> {
+    fn entry_before(&self, height: Height, key: &[u8]) -> Result<Option<Found>, StoreError> {
         let below = height.previous().unwrap_or_default();
-        let from = first_above(&self.view, 0, self.total, below)?;
-        let (mut low, mut high) = (from, first_above(&self.view, from, self.total, height)?);
+        let from = first_entry_above(&self.view, 0, self.total, below)?;
+        let (mut low, mut high) = (from, first_entry_above(&self.view, from, self.total, height)?);
         while low < high {
             let middle = low.saturating_add(high.saturating_sub(low).div_euclid(2));
             let entry = self.view.entry(middle)?;
@@ -234,7 +236,7 @@ impl<'s> Past<'s> {
                 return Ok(answered.then_some(Found {
                     entry,
                     index,
-                    later: Some(later),
+                    superseded_by: Some(later),
                 }));
             }
         }
@@ -242,12 +244,15 @@ impl<'s> Past<'s> {
     }
 
     /// Follows `supersedes` back to an entry among the first `size`. The entries skipped say the same about the key.
-    fn reach_down(&self, mut found: Found) -> Result<Found, StoreError> {
+    fn rewind_to_size(&self, mut found: Found) -> Result<Found, StoreError> {
         while found.index >= self.size {
-            let index = found.entry.supersedes.ok_or_else(|| self.view.no_entry(self.height))?;
+            let index = found
+                .entry
+                .supersedes
+                .ok_or_else(|| self.view.missing_entry_error(self.height))?;
             found = Found {
                 entry: self.view.entry(index)?,
-                later: Some(found.index),
+                superseded_by: Some(found.index),
                 index,
             };
         }

@@ -15,7 +15,7 @@ use crate::store::{BlockDamage, FoundTransaction, ReadView, Store, StoreError};
 use crate::transaction::SignedTransaction;
 
 /// Up to this many links of the results chain take less space than an extra header with its Merkle path.
-const FEW_LINKS: u64 = 16;
+const MAX_DIRECT_LINKS: u64 = 16;
 
 /// Options for building a receipt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Store {
             self.check_known(Height::ZERO, Height::MAX)?;
             return Ok(Assembled::Unknown);
         };
-        let Some(naming) = self.first_naming(found.version.height, view.height())? else {
+        let Some(naming) = self.first_result_header(found.version.height, view.height())? else {
             return Ok(Assembled::NotCertified);
         };
         let lowest = naming.max(reach.since.unwrap_or_default());
@@ -60,7 +60,7 @@ impl Store {
         };
         match certified.filter(|certified| (lowest..=view.height()).contains(certified)) {
             Some(certified) => {
-                let receipt = self.prove(&view, found, naming, certified, reach.since)?;
+                let receipt = self.build_receipt(&view, found, naming, certified, reach.since)?;
                 Ok(Assembled::Receipt(Box::new(receipt)))
             }
             None => Ok(Assembled::NotCertified),
@@ -69,17 +69,17 @@ impl Store {
 
     /// The first block up to `last` whose execution commitment covers `height`. Executed heights never decrease along
     /// the chain, which allows a binary search.
-    pub(crate) fn first_naming(&self, height: Height, last: Height) -> Result<Option<Height>, StoreError> {
+    pub(crate) fn first_result_header(&self, height: Height, last: Height) -> Result<Option<Height>, StoreError> {
         if self.header_at(last)?.executed.height < height {
             return Ok(None);
         }
-        let naming = self.first_header(height, last, |header| header.executed.height >= height)?;
+        let naming = self.first_header_where(height, last, |header| header.executed.height >= height)?;
         Ok(Some(naming))
     }
 
     /// Builds a receipt that ends at the block at `certified`. It goes through the result header at `naming` only if
     /// that makes it smaller.
-    fn prove(
+    fn build_receipt(
         &self,
         view: &ReadView<'_>,
         found: FoundTransaction,
@@ -89,7 +89,7 @@ impl Store {
     ) -> Result<Receipt, StoreError> {
         let height = found.version.height;
         let top = self.header_at(certified)?;
-        let naming = if top.executed.height.since(height) > FEW_LINKS {
+        let naming = if top.executed.height.since(height) > MAX_DIRECT_LINKS {
             naming
         } else {
             certified
@@ -99,10 +99,10 @@ impl Store {
         let place = merkle::prove_inclusion(&result_leaves(view, &block)?, position);
         let transaction = usize::try_from(position).map(|position| block.transactions().get(position));
         let (Ok(Some(transaction)), Some(place)) = (transaction, place) else {
-            return Err(missing(height));
+            return Err(missing_header_error(height));
         };
         let below = height.previous().unwrap_or_default();
-        let before = view.results(below)?.ok_or_else(|| missing(below))?;
+        let before = view.results(below)?.ok_or_else(|| missing_header_error(below))?;
         let mut after = Vec::new();
         let (mut at, last) = (height, self.header_at(naming)?.executed.height);
         while at < last {
@@ -134,28 +134,30 @@ impl Store {
         } else {
             None
         };
-        let certificate = self.certificate(certified)?.ok_or_else(|| missing(certified))?;
+        let certificate = self
+            .certificate(certified)?
+            .ok_or_else(|| missing_header_error(certified))?;
         let begin = match since {
             Some(since) => self.header_at(since)?.membership,
             None => Height::ZERO,
         };
-        let mut way = Way::from(self, begin)?;
+        let mut way = Way::starting_at(self, begin)?;
         Ok(Certification {
             naming,
-            certified: way.attest(&certificate)?,
-            since: since.map(|since| self.since(since)).transpose()?,
+            certified: way.certified_header(&certificate)?,
+            since: since.map(|since| self.trusted_checkpoint(since)).transpose()?,
             steps: way.into_steps(),
         })
     }
 
-    fn since(&self, height: Height) -> Result<Since, StoreError> {
+    fn trusted_checkpoint(&self, height: Height) -> Result<Since, StoreError> {
         Ok(Since {
-            footing: self.footing(height)?,
-            roll: self.roll(height)?,
+            footing: self.membership_anchor(height)?,
+            roll: self.voter_set_proof_at(height)?,
         })
     }
 
-    pub(crate) fn footing(&self, height: Height) -> Result<Footing, StoreError> {
+    pub(crate) fn membership_anchor(&self, height: Height) -> Result<Footing, StoreError> {
         let in_force = self.header_at(height)?.membership;
         let path = if in_force > Height::ZERO {
             self.chain_path(in_force, height)?
@@ -174,17 +176,20 @@ impl Store {
     }
 
     pub(crate) fn header_at(&self, height: Height) -> Result<Header, StoreError> {
-        self.header(height)?.ok_or_else(|| missing(height))
+        self.header(height)?.ok_or_else(|| missing_header_error(height))
     }
 
     pub(crate) fn block_at(&self, height: Height) -> Result<Block, StoreError> {
-        self.block(height)?.ok_or_else(|| missing(height))
+        self.block(height)?.ok_or_else(|| missing_header_error(height))
     }
 }
 
 fn result_leaves(view: &ReadView<'_>, block: &Block) -> Result<Vec<Hash>, StoreError> {
     let height = block.header().height;
-    let outcomes = view.results(height)?.ok_or_else(|| missing(height))?.outcomes;
+    let outcomes = view
+        .results(height)?
+        .ok_or_else(|| missing_header_error(height))?
+        .outcomes;
     let results = block.transactions().iter().zip(outcomes);
     let leaf = |(transaction, outcome): (&SignedTransaction, _)| {
         let id = transaction.id();
@@ -194,7 +199,7 @@ fn result_leaves(view: &ReadView<'_>, block: &Block) -> Result<Vec<Hash>, StoreE
 }
 
 /// The error for a block that a proof needs but the store lacks.
-pub(crate) fn missing(height: Height) -> StoreError {
+pub(crate) fn missing_header_error(height: Height) -> StoreError {
     StoreError::DamagedBlock {
         height,
         damage: BlockDamage::NoHeader,

@@ -8,9 +8,9 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::merkle::{self, InclusionProof, Tree};
 
-use super::historical::{Found, Past, first_above};
+use super::historical::{Found, Past, first_entry_above};
 use crate::codec;
-use crate::journal::{Entry, PIECE, Piece, piece_of};
+use crate::journal::{Entry, Piece, SUBTREE_ENTRIES, subtree_of};
 use crate::limits::MAX_PROOF_ENTRIES;
 use crate::proof::{Held, PROOF_VERSION, Place, Question, Shown, StateProof};
 use crate::receipt::Certification;
@@ -71,18 +71,18 @@ impl Store {
         let named = header.executed.height;
         let height = at.unwrap_or_else(|| header.same_state_to());
         let certification = self.certification(certified, certified, since)?;
-        let trees = Trees::after(&view, named)?;
+        let trees = Trees::at_height(&view, named)?;
         let total = view.journal_size()?;
         let proving = Proving {
             past: Past::new(view, total, trees.size, height),
             trees,
             limit: limit.clamp(1, MAX_PROOF_ENTRIES.saturating_sub(1)),
         };
-        let Some(shown) = proving.answer(&question)? else {
+        let Some(shown) = proving.collect_entries(&question)? else {
             return Ok(AssembledProof::TooLongAgo);
         };
         let trees = proving.trees;
-        Ok(AssembledProof::Proof(Box::new(trees.proof(
+        Ok(AssembledProof::Proof(Box::new(trees.build_proof(
             question,
             height,
             shown,
@@ -117,51 +117,51 @@ impl Store {
 struct Trees {
     size: u64,
     /// The upper part of the entry tree, whose leaves are the roots of the subtrees.
-    pieces: Tree,
+    subtree_roots: Tree,
     bits: Vec<[u8; 32]>,
     /// The Merkle tree over `bits`.
-    tree: Tree,
+    bits_tree: Tree,
 }
 
 impl Trees {
-    fn after(view: &ReadView<'_>, height: Height) -> Result<Self, StoreError> {
+    fn at_height(view: &ReadView<'_>, height: Height) -> Result<Self, StoreError> {
         let total = view.journal_size()?;
-        let size = first_above(view, 0, total, height)?;
-        let mut pieces = view.pieces()?;
+        let size = first_entry_above(view, 0, total, height)?;
+        let mut pieces = view.journal_subtrees()?;
         // Undo the entries that were appended after `height`.
         for (bytes, index) in view.entries(size, total)?.iter().zip(size..) {
             let entry = Entry::decode(bytes).ok();
             let before = entry.and_then(|entry| entry.supersedes).filter(|before| *before < size);
             for (index, holds) in [(index, false)].into_iter().chain(before.map(|before| (before, true))) {
-                let (number, within) = piece_of(index);
+                let (number, within) = subtree_of(index);
                 let piece = usize::try_from(number).ok().and_then(|number| pieces.get_mut(number));
-                piece.into_iter().for_each(|piece| piece.mark(within, holds));
+                piece.into_iter().for_each(|piece| piece.set_active(within, holds));
             }
         }
-        pieces.truncate(usize::try_from(size.div_ceil(PIECE)).unwrap_or(usize::MAX));
-        let (last, open) = piece_of(size);
+        pieces.truncate(usize::try_from(size.div_ceil(SUBTREE_ENTRIES)).unwrap_or(usize::MAX));
+        let (last, open) = subtree_of(size);
         let mut roots: Vec<Hash> = pieces.iter().map(|piece| piece.root).collect();
         if open > 0 {
-            let leaves: Vec<Hash> = leaves(view, last, size)?;
+            let leaves: Vec<Hash> = subtree_leaves(view, last, size)?;
             roots.pop();
             roots.push(merkle::root(&leaves));
         }
         let bits: Vec<[u8; 32]> = pieces.iter().map(|piece| piece.bits).collect();
         Ok(Self {
             size,
-            pieces: Tree::new(roots),
-            tree: Tree::new(bits.iter().map(Piece::leaf).collect()),
+            subtree_roots: Tree::new(roots),
+            bits_tree: Tree::new(bits.iter().map(Piece::leaf).collect()),
             bits,
         })
     }
 
     /// Builds the inclusion proof for the entry at `index`.
-    fn place(&self, view: &ReadView<'_>, index: u64, entry: &Entry) -> Result<Place, StoreError> {
-        let (number, within) = piece_of(index);
-        let below = merkle::prove_inclusion(&leaves(view, number, self.size)?, within);
+    fn prove_inclusion(&self, view: &ReadView<'_>, index: u64, entry: &Entry) -> Result<Place, StoreError> {
+        let (number, within) = subtree_of(index);
+        let below = merkle::prove_inclusion(&subtree_leaves(view, number, self.size)?, within);
         let above = usize::try_from(number)
             .ok()
-            .and_then(|number| self.pieces.prove(number));
+            .and_then(|number| self.subtree_roots.prove(number));
         let path = [below, above].into_iter().flatten().flat_map(|proof| proof.path);
         Ok(Place {
             entry: entry.encode(),
@@ -170,26 +170,32 @@ impl Trees {
         })
     }
 
-    fn held(&self, view: &ReadView<'_>, found: &Found) -> Result<Held, StoreError> {
-        if let Some(later) = found.later.filter(|later| *later < self.size) {
-            return Ok(Held::Until(self.place(view, later, &view.entry(later)?)?));
+    fn prove_validity(&self, view: &ReadView<'_>, found: &Found) -> Result<Held, StoreError> {
+        if let Some(later) = found.superseded_by.filter(|later| *later < self.size) {
+            return Ok(Held::Until(self.prove_inclusion(view, later, &view.entry(later)?)?));
         }
-        let number = usize::try_from(piece_of(found.index).0).unwrap_or(usize::MAX);
+        let number = usize::try_from(subtree_of(found.index).0).unwrap_or(usize::MAX);
         let bits = self.bits.get(number).copied().unwrap_or_default();
         let path = self
-            .tree
+            .bits_tree
             .prove(number)
             .map_or_else(Vec::new, |proof: InclusionProof| proof.path);
         Ok(Held::Still { bits, path })
     }
 
-    fn proof(&self, question: Question, height: Height, shown: Vec<Shown>, certification: Certification) -> StateProof {
+    fn build_proof(
+        &self,
+        question: Question,
+        height: Height,
+        shown: Vec<Shown>,
+        certification: Certification,
+    ) -> StateProof {
         StateProof {
             version: PROOF_VERSION,
             question,
             height,
             size: self.size,
-            bits: self.tree.root(),
+            bits: self.bits_tree.root(),
             shown,
             certification,
         }
@@ -197,9 +203,9 @@ impl Trees {
 }
 
 /// The leaves of subtree `number` as of the time when the journal had `size` entries.
-fn leaves(view: &ReadView<'_>, number: u64, size: u64) -> Result<Vec<Hash>, StoreError> {
-    let from = number.saturating_mul(PIECE);
-    let to = from.saturating_add(PIECE).min(size);
+fn subtree_leaves(view: &ReadView<'_>, number: u64, size: u64) -> Result<Vec<Hash>, StoreError> {
+    let from = number.saturating_mul(SUBTREE_ENTRIES);
+    let to = from.saturating_add(SUBTREE_ENTRIES).min(size);
     Ok(view.entries(from, to)?.iter().map(|entry| Entry::leaf(entry)).collect())
 }
 
@@ -212,16 +218,16 @@ struct Proving<'s> {
 
 impl Proving<'_> {
     /// The entries that cover the query, or `None` if the search runs out of steps before it has a result.
-    fn answer(&self, question: &Question) -> Result<Option<Vec<Shown>>, StoreError> {
-        let begin = question.begins();
+    fn collect_entries(&self, question: &Question) -> Result<Option<Vec<Shown>>, StoreError> {
+        let begin = question.start_key();
         let by_key = matches!(question, Question::Key(_));
         let Some(first) = self.past.find(&begin, !by_key)? else {
             return Ok(None);
         };
         let mut next = first.entry.link.next.clone();
-        let mut shown = vec![self.show(&first, &begin)?];
+        let mut shown = vec![self.prove_entry(&first, &begin)?];
         let mut bytes = 0_usize;
-        while let Some(key) = next.filter(|key| !by_key && question.asks(key)) {
+        while let Some(key) = next.filter(|key| !by_key && question.matches_key(key)) {
             if shown.len() > self.limit || bytes >= PAGE_BYTES {
                 break;
             }
@@ -229,7 +235,7 @@ impl Proving<'_> {
                 // A short page is still a valid proof, and the next page gets a new budget of steps.
                 return Ok((shown.len() > 1).then_some(shown));
             };
-            let one = self.show(&found, &begin)?;
+            let one = self.prove_entry(&found, &begin)?;
             bytes = bytes.saturating_add(codec::encode(&one).len());
             shown.push(one);
             next = found.entry.link.next;
@@ -238,14 +244,14 @@ impl Proving<'_> {
     }
 
     /// Builds a proof entry with its Merkle paths. The value is included if the key is `begin` or greater.
-    fn show(&self, found: &Found, begin: &[u8]) -> Result<Shown, StoreError> {
+    fn prove_entry(&self, found: &Found, begin: &[u8]) -> Result<Shown, StoreError> {
         let key = found.entry.key.as_ref().filter(|key| key.as_bytes() >= begin);
         let value = key
             .map(|key| self.past.value(key, found.entry.link.version))
             .transpose()?;
         Ok(Shown {
-            entry: self.trees.place(&self.past.view, found.index, &found.entry)?,
-            held: self.trees.held(&self.past.view, found)?,
+            entry: self.trees.prove_inclusion(&self.past.view, found.index, &found.entry)?,
+            held: self.trees.prove_validity(&self.past.view, found)?,
             value: value.flatten(),
         })
     }

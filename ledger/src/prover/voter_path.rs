@@ -5,13 +5,13 @@
 
 use quipu_crypto::id::{Height, Term};
 
-use super::receipt::missing;
+use super::receipt::missing_header_error;
 use crate::block::{Block, Header, Items};
 use crate::certificate::Certificate;
 use crate::membership::MembershipRecord;
-use crate::receipt::voter_transitions::consent;
+use crate::receipt::voter_transitions::check_voter_overlap;
 use crate::receipt::{Attested, Change, Roll, Step};
-use crate::recovery::RECOVERY_LEAP;
+use crate::recovery::RECOVERY_TERM_JUMP;
 use crate::store::{Store, StoreError};
 use crate::voter_set::Electorate;
 
@@ -24,15 +24,15 @@ pub(crate) struct Way<'s> {
     term: Term,
     electorate: Electorate,
     /// Whether the verifier knows that the membership block in force is committed.
-    settled: bool,
+    committed: bool,
     /// Whether the verifier has the complete membership block in force.
-    whole: bool,
+    has_full_block: bool,
 }
 
 impl<'s> Way<'s> {
     /// Starts at a membership block that the verifier trusts. The verifier has the complete block only if it is the
     /// genesis.
-    pub(crate) fn from(store: &'s Store, in_force: Height) -> Result<Self, StoreError> {
+    pub(crate) fn starting_at(store: &'s Store, in_force: Height) -> Result<Self, StoreError> {
         let block = store.block_at(in_force)?;
         Ok(Self {
             store,
@@ -40,8 +40,8 @@ impl<'s> Way<'s> {
             in_force,
             term: block.header().term,
             electorate: block.electorate(),
-            settled: true,
-            whole: in_force == Height::ZERO,
+            committed: true,
+            has_full_block: in_force == Height::ZERO,
         })
     }
 
@@ -50,102 +50,102 @@ impl<'s> Way<'s> {
     }
 
     /// Adds transitions until the verifier trusts the voters of the membership block at `last`.
-    pub(crate) fn lead(&mut self, last: Height) -> Result<(), StoreError> {
+    pub(crate) fn advance_to(&mut self, last: Height) -> Result<(), StoreError> {
         if last <= self.in_force {
             return Ok(());
         }
         // A forced recovery cannot be skipped. After it, signed transitions work again.
-        while let Some(leap) = self.leap(last)?.filter(|leap| *leap < last) {
-            self.lead(leap)?;
+        while let Some(leap) = self.next_recovery(last)?.filter(|leap| *leap < last) {
+            self.advance_to(leap)?;
         }
-        if self.leap(last)?.is_none()
+        if self.next_recovery(last)?.is_none()
             && let Some(certificate) = self.certificate_under(last)?
         {
-            let attested = self.attest(&certificate)?;
+            let attested = self.certified_header(&certificate)?;
             return if self.in_force < last {
-                self.sign(attested, last)
+                self.push_signed(attested, last)
             } else {
                 Ok(())
             };
         }
         let before = self.store.header_at(last.previous().unwrap_or_default())?.membership;
-        self.lead(before)?;
-        self.rule(last)
+        self.advance_to(before)?;
+        self.push_membership_block(last)
     }
 
     /// Adds any transitions needed to verify `certificate`, and returns its certified header.
-    pub(crate) fn attest(&mut self, certificate: &Certificate) -> Result<Attested, StoreError> {
+    pub(crate) fn certified_header(&mut self, certificate: &Certificate) -> Result<Attested, StoreError> {
         let last = self.store.header_at(certificate.height)?.membership;
-        let is_new = self.approach(last, certificate)?;
-        let attested = self.store.attested(certificate)?;
+        let is_new = self.advance_towards(last, certificate)?;
+        let attested = self.store.certified_header(certificate)?;
         let roll = attested.roll.filter(|_| is_new);
         Ok(Attested { roll, ..attested })
     }
 
     /// Adds transitions until `certificate` suffices to establish the voters of the membership block at `last`. Returns
     /// whether the verifier has yet to learn those voters.
-    pub(crate) fn approach(&mut self, last: Height, certificate: &Certificate) -> Result<bool, StoreError> {
-        while let Some(leap) = self.leap(last)? {
-            self.lead(leap)?;
+    pub(crate) fn advance_towards(&mut self, last: Height, certificate: &Certificate) -> Result<bool, StoreError> {
+        while let Some(leap) = self.next_recovery(last)? {
+            self.advance_to(leap)?;
         }
-        while self.in_force < last && !self.is_known_to(&self.store.block_at(last)?, certificate) {
-            let Some((joint, certificate)) = self.farthest(last)? else {
+        while self.in_force < last && !self.can_skip_to(&self.store.block_at(last)?, certificate) {
+            let Some((joint, certificate)) = self.furthest_reachable_change(last)? else {
                 break;
             };
-            let attested = self.store.attested(&certificate)?;
-            self.sign(attested, joint)?;
+            let attested = self.store.certified_header(&certificate)?;
+            self.push_signed(attested, joint)?;
         }
         Ok(self.in_force < last)
     }
 
     /// Whether enough trusted voters signed `certificate` for the verifier to accept the voters of `later`.
-    fn is_known_to(&self, later: &Block, certificate: &Certificate) -> bool {
-        consent(&self.electorate, self.settled, &later.electorate(), certificate).is_ok()
+    fn can_skip_to(&self, later: &Block, certificate: &Certificate) -> bool {
+        check_voter_overlap(&self.electorate, self.committed, &later.electorate(), certificate).is_ok()
     }
 
-    fn sign(&mut self, attested: Attested, last: Height) -> Result<(), StoreError> {
+    fn push_signed(&mut self, attested: Attested, last: Height) -> Result<(), StoreError> {
         let block = self.store.block_at(last)?;
-        self.know(&block, block.header().term, true, false);
+        self.set_trusted(&block, block.header().term, true, false);
         self.steps.push(Step::Signed(Box::new(attested)));
         Ok(())
     }
 
     /// Adds the next membership block as a transition to be checked by the block validity rules.
-    fn rule(&mut self, next: Height) -> Result<(), StoreError> {
+    fn push_membership_block(&mut self, next: Height) -> Result<(), StoreError> {
         let block = self.store.block_at(next)?;
-        let before = (!self.whole).then_some(self.in_force);
-        let change = self.store.change(&block, before)?;
+        let before = (!self.has_full_block).then_some(self.in_force);
+        let change = self.store.membership_block_proof(&block, before)?;
         let term = match &block.body().items {
             Items::Membership(record) => match record.as_ref() {
                 MembershipRecord::Joint { .. } => self.term,
                 MembershipRecord::Final { certificate, .. } => self.store.header_at(certificate.height)?.term,
                 _ => block.header().term,
             },
-            _ => return Err(missing(next)),
+            _ => return Err(missing_header_error(next)),
         };
-        self.know(&block, term, block.electorate().outgoing.is_empty(), true);
+        self.set_trusted(&block, term, block.electorate().outgoing.is_empty(), true);
         self.steps.push(Step::Ruled(Box::new(change)));
         Ok(())
     }
 
-    fn know(&mut self, block: &Block, term: Term, settled: bool, whole: bool) {
+    fn set_trusted(&mut self, block: &Block, term: Term, settled: bool, whole: bool) {
         (self.in_force, self.term) = (block.header().height, term);
         self.electorate = block.electorate();
-        (self.settled, self.whole) = (settled, whole);
+        (self.committed, self.has_full_block) = (settled, whole);
     }
 
     /// The next membership block up to `last` that signatures alone cannot reach, because it is a forced recovery.
-    fn leap(&self, last: Height) -> Result<Option<Height>, StoreError> {
-        let far = self.term.plus(RECOVERY_LEAP);
+    fn next_recovery(&self, last: Height) -> Result<Option<Height>, StoreError> {
+        let far = self.term.plus(RECOVERY_TERM_JUMP);
         if last <= self.in_force || self.store.header_at(last)?.term < far {
             return Ok(None);
         }
         let lifted = self
             .store
-            .first_header(self.in_force, last, |header| header.term >= far)?;
+            .first_header_where(self.in_force, last, |header| header.term >= far)?;
         let leap = self
             .store
-            .first_header(self.in_force, last, |header| header.membership >= lifted)?;
+            .first_header_where(self.in_force, last, |header| header.membership >= lifted)?;
         Ok(Some(leap))
     }
 
@@ -163,13 +163,13 @@ impl<'s> Way<'s> {
 
     /// Binary search for the furthest `Joint` block up to `last` that the verifier can reach in one step, using the
     /// certificate in its `Final` block. The next change always qualifies, because the trusted voters had to sign it.
-    fn farthest(&self, last: Height) -> Result<Option<(Height, Certificate)>, StoreError> {
+    fn furthest_reachable_change(&self, last: Height) -> Result<Option<(Height, Certificate)>, StoreError> {
         let (mut low, mut high, mut farthest) = (self.in_force, last, None);
         while low < high {
             let middle = high.previous().unwrap_or_default();
             let middle = low.plus(middle.since(low).div_euclid(2)).next();
-            match self.change_to(middle)? {
-                Some((joint, certificate)) if !self.is_known_to(&self.store.block_at(joint)?, &certificate) => {
+            match self.last_completed_change(middle)? {
+                Some((joint, certificate)) if !self.can_skip_to(&self.store.block_at(joint)?, &certificate) => {
                     high = middle.previous().unwrap_or_default();
                 }
                 found => {
@@ -183,7 +183,7 @@ impl<'s> Way<'s> {
 
     /// The height of the `Joint` block of the last change completed by `height`, and the certificate in its `Final`
     /// block.
-    fn change_to(&self, height: Height) -> Result<Option<(Height, Certificate)>, StoreError> {
+    fn last_completed_change(&self, height: Height) -> Result<Option<(Height, Certificate)>, StoreError> {
         let mut at = self.store.header_at(height)?.membership;
         while at > self.in_force {
             if let Items::Membership(record) = &self.store.block_at(at)?.body().items
@@ -199,26 +199,26 @@ impl<'s> Way<'s> {
 
 impl Store {
     /// Builds the certified header for `certificate`, including its voter set.
-    pub(crate) fn attested(&self, certificate: &Certificate) -> Result<Attested, StoreError> {
+    pub(crate) fn certified_header(&self, certificate: &Certificate) -> Result<Attested, StoreError> {
         Ok(Attested {
-            footing: self.footing(certificate.height)?,
+            footing: self.membership_anchor(certificate.height)?,
             certificate: certificate.clone(),
-            roll: self.roll(certificate.height)?,
+            roll: self.voter_set_proof_at(certificate.height)?,
         })
     }
 
     /// Builds the proof of the voter set at `height`. Returns `None` if the genesis membership is in force.
-    pub(crate) fn roll(&self, height: Height) -> Result<Option<Roll>, StoreError> {
+    pub(crate) fn voter_set_proof_at(&self, height: Height) -> Result<Option<Roll>, StoreError> {
         let in_force = self.header_at(height)?.membership;
-        self.roll_of(in_force, in_force == height)
+        self.voter_set_proof(in_force, in_force == height)
     }
 
     /// Builds the proof of the voter set of the membership block at `in_force`, or `None` for the genesis. If `beside`
     /// is true, the header is omitted because the accompanying anchor contains it.
-    pub(crate) fn roll_of(&self, in_force: Height, beside: bool) -> Result<Option<Roll>, StoreError> {
+    pub(crate) fn voter_set_proof(&self, in_force: Height, beside: bool) -> Result<Option<Roll>, StoreError> {
         let block = self.block_at(in_force)?;
         let Items::Membership(record) = &block.body().items else {
-            return Err(missing(in_force));
+            return Err(missing_header_error(in_force));
         };
         let roll = || Roll {
             header: (!beside).then(|| block.header_bytes().to_vec().into()),
@@ -229,14 +229,14 @@ impl Store {
     }
 
     /// Builds the proof of a membership block. `before` is the height of the previous one, if the verifier lacks it.
-    fn change(&self, block: &Block, before: Option<Height>) -> Result<Change, StoreError> {
+    fn membership_block_proof(&self, block: &Block, before: Option<Height>) -> Result<Change, StoreError> {
         let height = block.header().height;
         let certified = match &block.body().items {
             Items::Membership(record) => match record.as_ref() {
-                MembershipRecord::Final { certificate, .. } => Some(self.footing(certificate.height)?),
+                MembershipRecord::Final { certificate, .. } => Some(self.membership_anchor(certificate.height)?),
                 _ => None,
             },
-            _ => return Err(missing(height)),
+            _ => return Err(missing_header_error(height)),
         };
         let before = before.map(|before| self.block_at(before)).transpose()?;
         Ok(Change {
@@ -250,7 +250,7 @@ impl Store {
 
     /// Binary search for the first block above `before` whose header satisfies the predicate `so`. The predicate must
     /// be monotonic and true at `last`.
-    pub(crate) fn first_header(
+    pub(crate) fn first_header_where(
         &self,
         before: Height,
         last: Height,

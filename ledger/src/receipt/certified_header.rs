@@ -20,7 +20,7 @@ use super::voter_transitions::Voters;
 use super::{Demands, ReceiptFault};
 use crate::block::{Block, Executed, Header};
 use crate::certificate::Certificate;
-use crate::display::in_line;
+use crate::display::escape_inline;
 use crate::limits::{MAX_HEADER_BYTES, MAX_RECEIPT_STEPS};
 use crate::recovery::Recovered;
 use crate::voter_set::{Electorate, Voter};
@@ -149,7 +149,7 @@ pub struct Certified {
     /// organisations' approvals.
     pub recoveries: Vec<Recovered>,
     /// Every block that the proof shows to be in the chain, for comparison with a trusted block.
-    shown: Vec<BlockId>,
+    proven_blocks: Vec<BlockId>,
 }
 
 /// The names of a signing node and its organisation.
@@ -162,7 +162,7 @@ pub struct Signer {
 }
 
 impl Signer {
-    pub(crate) fn of(voter: &Voter) -> Self {
+    pub(crate) fn from_voter(voter: &Voter) -> Self {
         Self {
             node: voter.name.clone(),
             organisation: voter.organisation.clone(),
@@ -177,16 +177,16 @@ impl Certification {
     /// # Errors
     /// The first check that fails. [`ReceiptError::NeedsTrust`] if the certification starts at a checkpoint other than
     /// `trust`.
-    pub fn judge(&self, genesis: &Block, trust: Option<(Height, Hash)>) -> Result<Certified, ReceiptFault> {
+    pub fn verify(&self, genesis: &Block, trust: Option<(Height, Hash)>) -> Result<Certified, ReceiptFault> {
         let mut voters = match &self.since {
-            Some(since) => Voters::since(since, genesis, trust)?,
-            None => Voters::of(genesis.clone()),
+            Some(since) => Voters::from_checkpoint(since, genesis, trust)?,
+            None => Voters::from_genesis(genesis.clone()),
         };
         for step in &self.steps {
-            voters = voters.follow(step)?;
+            voters = voters.apply_transition(step)?;
         }
-        let (voters, certified) = voters.hear(&self.certified)?;
-        let naming = certified.naming(self.naming.as_ref())?;
+        let (voters, certified) = voters.verify_certified_header(&self.certified)?;
+        let naming = certified.result_header(self.naming.as_ref())?;
         Ok(Certified {
             executed: naming.header.executed,
             same_state_to: naming.header.same_state_to(),
@@ -196,7 +196,7 @@ impl Certification {
             time: certified.header.time,
             signers: voters.signers(&self.certified.certificate),
             in_force: voters.in_force(),
-            shown: [voters.passed(), &[naming.id, certified.id]].concat(),
+            proven_blocks: [voters.passed(), &[naming.id, certified.id]].concat(),
             recoveries: voters.into_recoveries(),
         })
     }
@@ -207,9 +207,9 @@ impl Certified {
     ///
     /// # Errors
     /// The first requirement that is not met.
-    pub fn meet(&self, demands: &Demands) -> Result<(), ReceiptFault> {
+    pub fn check_policy(&self, demands: &Demands) -> Result<(), ReceiptFault> {
         if let Some((height, hash)) = demands.trust {
-            let found = self.shown.iter().find(|id| id.height == height);
+            let found = self.proven_blocks.iter().find(|id| id.height == height);
             let found = found.ok_or(ReceiptFault::NotShown {
                 height,
                 certified: self.block.height,
@@ -243,7 +243,7 @@ impl fmt::Display for Certified {
 impl fmt::Display for Signer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Names are arbitrary text chosen by administrators, so escape them.
-        let [node, organisation] = [&self.node, &self.organisation].map(|name| in_line(name.as_bytes()));
+        let [node, organisation] = [&self.node, &self.organisation].map(|name| escape_inline(name.as_bytes()));
         write!(f, "{node} of {organisation}")
     }
 }
@@ -256,7 +256,7 @@ pub(crate) struct Named {
 }
 
 impl Named {
-    pub(crate) fn read(bytes: &[u8]) -> Result<Self, ReceiptFault> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, ReceiptFault> {
         let header: Header = codec::decode(bytes, MAX_HEADER_BYTES).map_err(ReceiptFault::Header)?;
         let id = BlockId {
             height: header.height,
@@ -267,16 +267,16 @@ impl Named {
     }
 
     /// Returns the result header: `naming` after checking that it is an ancestor, or this header if it is `None`.
-    pub(crate) fn naming(&self, naming: Option<&Naming>) -> Result<Self, ReceiptFault> {
+    pub(crate) fn result_header(&self, naming: Option<&Naming>) -> Result<Self, ReceiptFault> {
         let Some(naming) = naming else { return Ok(self.clone()) };
-        let named = Self::read(&naming.header)?;
-        self.expect_below(named.id, &naming.path)?;
+        let named = Self::decode(&naming.header)?;
+        self.check_ancestor(named.id, &naming.path)?;
         Ok(named)
     }
 
     /// Checks that `path` leads from `block` to this header's `chain_root`. If `block` is this header's own block, the
     /// path must be empty.
-    pub(crate) fn expect_below(&self, block: BlockId, path: &[Hash]) -> Result<(), ReceiptFault> {
+    pub(crate) fn check_ancestor(&self, block: BlockId, path: &[Hash]) -> Result<(), ReceiptFault> {
         let leads = if block.height == self.id.height {
             path.is_empty() && block.hash == self.id.hash
         } else {

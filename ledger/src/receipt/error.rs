@@ -110,7 +110,7 @@ pub enum ReceiptFault {
 impl ReceiptFault {
     /// Whether the receipt is forged or corrupt, as opposed to valid but not meeting the verifier's policy.
     #[must_use]
-    pub const fn is_lie(&self) -> bool {
+    pub const fn is_invalid(&self) -> bool {
         !matches!(self, Self::NeedsTrust(_) | Self::NotShown { .. } | Self::TooOld { .. })
     }
 }

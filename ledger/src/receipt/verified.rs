@@ -31,7 +31,7 @@ impl fmt::Display for Proven {
             Outcome::Applied => f.write_str("was applied")?,
             Outcome::Failed(reason) => {
                 write!(f, "had no effect there: {reason}")?;
-                if !reason.is_last_word() {
+                if !reason.is_definitive() {
                     f.write_str(". It may also appear earlier in the chain, with a different outcome")?;
                 }
             }

@@ -17,7 +17,7 @@ use crate::certificate::{self, Certificate};
 use crate::membership::MembershipRecord;
 use crate::quorum;
 use crate::quorum::QuorumFault;
-use crate::recovery::{RECOVERY_LEAP, Recovered};
+use crate::recovery::{RECOVERY_TERM_JUMP, Recovered};
 use crate::rules::{ChainTip, Fault};
 use crate::vote::SignatureEntry;
 use crate::voter_set::{Electorate, Voter};
@@ -33,7 +33,7 @@ pub(crate) struct Voters {
     electorate: Electorate,
     /// Whether the membership block is known to be committed. A forced recovery can abandon an uncommitted `Joint`
     /// block, so until then the next step also needs a majority of the outgoing voters.
-    settled: bool,
+    committed: bool,
     /// The complete membership block, if the verifier has it.
     block: Option<Block>,
     passed: Vec<BlockId>,
@@ -42,13 +42,13 @@ pub(crate) struct Voters {
 
 impl Voters {
     /// Starts with the genesis voters.
-    pub(crate) fn of(genesis: Block) -> Self {
+    pub(crate) fn from_genesis(genesis: Block) -> Self {
         Self {
             network: genesis.header().network,
             in_force: genesis.id(),
             term: genesis.header().term,
             electorate: genesis.electorate(),
-            settled: true,
+            committed: true,
             passed: vec![genesis.id()],
             recoveries: Vec::new(),
             block: Some(genesis),
@@ -56,17 +56,21 @@ impl Voters {
     }
 
     /// Starts with the voters in force at a checkpoint, which must be the block in `trust`.
-    pub(super) fn since(since: &Since, genesis: &Block, trust: Option<(Height, Hash)>) -> Result<Self, ReceiptFault> {
-        let mut voters = Self::of(genesis.clone());
+    pub(super) fn from_checkpoint(
+        since: &Since,
+        genesis: &Block,
+        trust: Option<(Height, Hash)>,
+    ) -> Result<Self, ReceiptFault> {
+        let mut voters = Self::from_genesis(genesis.clone());
         if let Some(roll) = &since.roll {
-            let (block, electorate) = roll.read(&since.footing)?;
+            let (block, electorate) = roll.verify(&since.footing)?;
             // Reject a claimed genesis voter set. No Merkle path is required for block 0, so it could list any keys.
             if block.height == Height::ZERO {
                 return Err(ReceiptFault::WrongVoters(block.height));
             }
-            voters.replace(block, electorate);
+            voters.advance_to(block, electorate);
         }
-        let trusted = voters.expect(&since.footing)?.id;
+        let trusted = voters.verify_anchor(&since.footing)?.id;
         if trust != Some((trusted.height, trusted.hash)) {
             return Err(ReceiptFault::NeedsTrust(trusted));
         }
@@ -75,55 +79,55 @@ impl Voters {
     }
 
     /// Verifies one transition and returns the voters after it.
-    pub(crate) fn follow(self, step: &Step) -> Result<Self, ReceiptFault> {
+    pub(crate) fn apply_transition(self, step: &Step) -> Result<Self, ReceiptFault> {
         match step {
-            Step::Signed(attested) => Ok(self.hear(attested)?.0),
-            Step::Ruled(change) => self.obey(change),
+            Step::Signed(attested) => Ok(self.verify_certified_header(attested)?.0),
+            Step::Ruled(change) => self.apply_membership_block(change),
         }
     }
 
     /// Verifies a certified header, and returns it with the voters in force there, which may be later ones.
-    pub(crate) fn hear(mut self, attested: &Attested) -> Result<(Self, Named), ReceiptFault> {
+    pub(crate) fn verify_certified_header(mut self, attested: &Attested) -> Result<(Self, Named), ReceiptFault> {
         let Attested {
             footing,
             certificate,
             roll,
         } = attested;
         if let Some(roll) = roll {
-            let (block, later) = roll.read(footing)?;
+            let (block, later) = roll.verify(footing)?;
             if block != self.in_force {
-                self.check_reach(block)?;
-                consent(&self.electorate, self.settled, &later, certificate).map_err(|fault| {
+                self.check_reachable(block)?;
+                check_voter_overlap(&self.electorate, self.committed, &later, certificate).map_err(|fault| {
                     let height = certificate.height;
                     ReceiptFault::Strangers { height, fault }
                 })?;
-                self.replace(block, later);
+                self.advance_to(block, later);
             }
         }
-        let named = self.judge(footing, certificate)?;
+        let named = self.verify_certificate(footing, certificate)?;
         Ok((self, named))
     }
 
     /// Checks that a single step can reach this membership block: it must be a later one, and its term must show that
     /// no forced recovery lies in between.
-    fn check_reach(&self, later: BlockId) -> Result<(), ReceiptFault> {
-        if later.height > self.in_force.height && later.term < self.term.plus(RECOVERY_LEAP) {
+    fn check_reachable(&self, later: BlockId) -> Result<(), ReceiptFault> {
+        if later.height > self.in_force.height && later.term < self.term.plus(RECOVERY_TERM_JUMP) {
             Ok(())
         } else {
             Err(ReceiptFault::TooFar(later.height))
         }
     }
 
-    fn replace(&mut self, in_force: BlockId, electorate: Electorate) {
+    fn advance_to(&mut self, in_force: BlockId, electorate: Electorate) {
         (self.in_force, self.term) = (in_force, in_force.term);
         self.electorate = electorate;
-        (self.settled, self.block) = (true, None);
+        (self.committed, self.block) = (true, None);
         self.passed.push(in_force);
     }
 
     /// Advances to the next membership block after checking it by the block validity rules.
-    fn obey(mut self, change: &Change) -> Result<Self, ReceiptFault> {
-        let parent = Named::read(&change.parent)?;
+    fn apply_membership_block(mut self, change: &Change) -> Result<Self, ReceiptFault> {
+        let parent = Named::decode(&change.parent)?;
         let block = Block::decode(&change.block).map_err(ReceiptFault::Block)?;
         let height = block.header().height;
         let rule = |fault: Fault| ReceiptFault::Change {
@@ -133,13 +137,13 @@ impl Voters {
         let Items::Membership(record) = &block.body().items else {
             return Err(rule(Fault::NoMembership(height)));
         };
-        let before = self.whole(change)?;
+        let before = self.membership_block(change)?;
         let tip = ChainTip::restore(parent.header, parent.id.hash, change.frontier.clone(), &before);
         // Check certificates below instead: the rules would accept any header supplied as an ancestor.
         tip.and_then(|tip| tip.check_stored(&block)).map_err(rule)?;
         match (record.as_ref(), &change.certified) {
             (MembershipRecord::Final { certificate, .. }, Some(certified)) if certificate.height < height => {
-                self.term = self.judge(certified, certificate)?.id.term;
+                self.term = self.verify_certificate(certified, certificate)?.id.term;
             }
             (MembershipRecord::Joint { .. }, None) => {}
             (MembershipRecord::Recovery { .. }, None) => self.term = block.header().term,
@@ -147,7 +151,7 @@ impl Voters {
         }
         self.in_force = block.id();
         self.electorate = block.electorate();
-        self.settled = self.electorate.outgoing.is_empty();
+        self.committed = self.electorate.outgoing.is_empty();
         self.passed.push(block.id());
         self.recoveries.extend(Recovered::of(&block));
         self.block = Some(block);
@@ -155,7 +159,7 @@ impl Voters {
     }
 
     /// The complete membership block in force. `change` must include it if and only if the verifier lacks it.
-    fn whole(&self, change: &Change) -> Result<Block, ReceiptFault> {
+    fn membership_block(&self, change: &Change) -> Result<Block, ReceiptFault> {
         let refused = || ReceiptFault::NotDecided(self.in_force.height);
         match (&self.block, &change.before) {
             (Some(block), None) => Ok(block.clone()),
@@ -170,17 +174,17 @@ impl Voters {
     }
 
     /// Verifies a header's certificate against exactly this voter set.
-    fn judge(&self, certified: &Footing, certificate: &Certificate) -> Result<Named, ReceiptFault> {
-        let named = self.expect(certified)?;
+    fn verify_certificate(&self, certified: &Footing, certificate: &Certificate) -> Result<Named, ReceiptFault> {
+        let named = self.verify_anchor(certified)?;
         let height = named.id.height;
-        certificate::judge_unless(certificate, &named.header, &self.electorate, false)
+        certificate::verify_with_voter_set(certificate, &named.header, &self.electorate, false)
             .map_err(|fault| ReceiptFault::Certificate { height, fault })?;
         Ok(named)
     }
 
     /// Decodes the header and checks that it commits to the trusted membership block.
-    fn expect(&self, footing: &Footing) -> Result<Named, ReceiptFault> {
-        let named = Named::read(&footing.header)?;
+    fn verify_anchor(&self, footing: &Footing) -> Result<Named, ReceiptFault> {
+        let named = Named::decode(&footing.header)?;
         if named.header.network != self.network {
             return Err(ReceiptFault::WrongNetwork);
         }
@@ -193,21 +197,21 @@ impl Voters {
         match self.in_force.height {
             // All chains of a network share the genesis block, so it needs no path.
             Height::ZERO if footing.path.is_empty() => {}
-            _ => named.expect_below(self.in_force, &footing.path)?,
+            _ => named.check_ancestor(self.in_force, &footing.path)?,
         }
         Ok(named)
     }
 
     /// The signers of a certificate that has been verified.
     pub(super) fn signers(&self, certificate: &Certificate) -> Vec<Signer> {
-        let signer = |entry: &SignatureEntry| self.electorate.signer(entry).map(Signer::of);
+        let signer = |entry: &SignatureEntry| self.electorate.signer(entry).map(Signer::from_voter);
         certificate.signatures.iter().filter_map(signer).collect()
     }
 
     /// The keys and names of the voter in `slot`. There are two keys during a key rotation.
     pub(crate) fn keys(&self, slot: Slot) -> Vec<(PublicKey, Signer)> {
         let voters = self.electorate.in_slot(slot);
-        voters.map(|voter| (voter.key, Signer::of(voter))).collect()
+        voters.map(|voter| (voter.key, Signer::from_voter(voter))).collect()
     }
 
     /// The membership block in force.
@@ -227,9 +231,9 @@ impl Voters {
 
 impl Roll {
     /// Checks that the membership block commits to this voter set, and returns both.
-    fn read(&self, beside: &Footing) -> Result<(BlockId, Electorate), ReceiptFault> {
+    fn verify(&self, beside: &Footing) -> Result<(BlockId, Electorate), ReceiptFault> {
         let header = self.header.as_ref().map_or(beside.header.as_slice(), |header| header);
-        let Named { id, header } = Named::read(header)?;
+        let Named { id, header } = Named::decode(header)?;
         let root = merkle::bind(Context::BodyRoot, 1, self.electorate.root_with(self.record));
         if (header.kind, header.item_count, header.body_root) == (Kind::Membership, 1, root) {
             Ok((id, self.electorate.clone()))
@@ -241,7 +245,7 @@ impl Roll {
 
 /// Checks that a majority of the `known` voters signed a certificate made under the `later` voters. Voters are matched
 /// by key, not by slot, so a voter that has rotated its key does not count. Does not verify the signatures.
-pub(crate) fn consent(
+pub(crate) fn check_voter_overlap(
     known: &Electorate,
     settled: bool,
     later: &Electorate,
@@ -250,9 +254,9 @@ pub(crate) fn consent(
     let signers = certificate.signatures.iter().filter_map(|entry| later.signer(entry));
     let keys: Vec<PublicKey> = signers.map(|signer| signer.key).collect();
     let signed = |voter: &Voter| keys.contains(&voter.key);
-    quorum::demand(&known.voters, signed)?;
+    quorum::require_majority(&known.voters, signed)?;
     if settled || known.outgoing.is_empty() {
         return Ok(());
     }
-    quorum::demand(&known.outgoing, signed)
+    quorum::require_majority(&known.outgoing, signed)
 }

@@ -17,7 +17,7 @@ use crate::membership::Membership;
 #[derive(Debug, Default)]
 pub struct ProposerClaims {
     claims: Vec<SignedHash>,
-    places: Vec<(Height, Slot)>,
+    origins: Vec<(Height, Slot)>,
 }
 
 impl ProposerClaims {
@@ -43,15 +43,15 @@ impl ProposerClaims {
             hash,
             signature,
         });
-        self.places.push((header.height, header.proposer));
+        self.origins.push((header.height, header.proposer));
         Ok(())
     }
 
     /// Drops the signatures up to height `last`, once those blocks are proven in another way. They must have been
     /// pushed in height order.
-    pub fn forget(&mut self, last: Height) {
-        let count = self.places.partition_point(|(height, _)| *height <= last);
-        self.places.drain(..count);
+    pub fn discard_up_to(&mut self, last: Height) {
+        let count = self.origins.partition_point(|(height, _)| *height <= last);
+        self.origins.drain(..count);
         self.claims.drain(..count);
     }
 
@@ -80,7 +80,7 @@ impl ProposerClaims {
             return Ok(());
         }
         let verdicts = signature::verify_each(&self.claims);
-        match self.places.iter().zip(verdicts).find(|(_, good)| !good) {
+        match self.origins.iter().zip(verdicts).find(|(_, good)| !good) {
             Some(((height, proposer), _)) => Err((*height, Fault::WrongSignature(*proposer))),
             None => Ok(()),
         }
@@ -97,13 +97,13 @@ impl ChainTip {
         if header.kind == Kind::Membership {
             return Err(Fault::NoMembership(header.height));
         }
-        self.check_place(header)?;
+        self.check_parent_link(header)?;
         self.check_term(header, false)?;
         self.check_executed(header)?;
         if header.membership != self.in_force.height {
             return Err(Fault::WrongMembershipHeight(header.membership));
         }
-        Ok(self.grown(header, hash, Arc::clone(&self.in_force)))
+        Ok(self.with_appended(header, hash, Arc::clone(&self.in_force)))
     }
 }
 

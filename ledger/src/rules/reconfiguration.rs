@@ -139,15 +139,15 @@ pub fn check_membership(membership: &Membership) -> Result<(), MembershipFault> 
     check_organisations(membership)?;
     check_members(membership)?;
     let namespaces = &membership.namespaces;
-    within("namespaces", namespaces.len(), MAX_MEMBERS)?;
-    sorted(
+    check_count("namespaces", namespaces.len(), MAX_MEMBERS)?;
+    check_sorted(
         "namespaces",
         namespaces,
         |rights| &rights.name,
         |rights| rights.name.to_string(),
     )?;
     for rights in namespaces {
-        sorted("writers", &rights.writers, |grant| grant, |_| rights.name.to_string())?;
+        check_sorted("writers", &rights.writers, |grant| grant, |_| rights.name.to_string())?;
     }
     let parameters = &membership.parameters;
     if !MAX_LIFETIME_RANGE_MS.contains(&parameters.max_lifetime_ms) {
@@ -161,15 +161,15 @@ pub fn check_membership(membership: &Membership) -> Result<(), MembershipFault> 
 }
 
 fn check_nodes(list: &'static str, nodes: &[Node], membership: &Membership) -> Result<(), MembershipFault> {
-    within(list, nodes.len(), MAX_NODES)?;
-    sorted(list, nodes, |node| &node.slot, |node| node.slot.to_string())?;
-    unique(list, "key", nodes, |node| node.key, |node| node.name.clone())?;
-    unique(list, "name", nodes, |node| node.name.clone(), |node| node.name.clone())?;
+    check_count(list, nodes.len(), MAX_NODES)?;
+    check_sorted(list, nodes, |node| &node.slot, |node| node.slot.to_string())?;
+    check_unique(list, "key", nodes, |node| node.key, |node| node.name.clone())?;
+    check_unique(list, "name", nodes, |node| node.name.clone(), |node| node.name.clone())?;
     for node in nodes {
-        sound(&node.name, &node.key)?;
+        check_key(&node.name, &node.key)?;
         // An outgoing voter may belong to an organisation that is being removed too.
         if list == "nodes" {
-            listed(&node.name, &node.organisation, membership)?;
+            check_organisation_exists(&node.name, &node.organisation, membership)?;
         }
     }
     Ok(())
@@ -177,23 +177,23 @@ fn check_nodes(list: &'static str, nodes: &[Node], membership: &Membership) -> R
 
 fn check_organisations(membership: &Membership) -> Result<(), MembershipFault> {
     let organisations = &membership.organisations;
-    within("organisations", organisations.len(), MAX_MEMBERS)?;
-    sorted("organisations", organisations, |one| &one.name, |one| one.name.clone())?;
-    unique(
+    check_count("organisations", organisations.len(), MAX_MEMBERS)?;
+    check_sorted("organisations", organisations, |one| &one.name, |one| one.name.clone())?;
+    check_unique(
         "organisations",
         "key",
         organisations,
         |one| one.key,
         |one| one.name.clone(),
     )?;
-    organisations.iter().try_for_each(|one| sound(&one.name, &one.key))
+    organisations.iter().try_for_each(|one| check_key(&one.name, &one.key))
 }
 
 fn check_members(membership: &Membership) -> Result<(), MembershipFault> {
     let members = &membership.members;
-    within("members", members.len(), MAX_MEMBERS)?;
-    sorted("members", members, |member| &member.key, |member| member.name.clone())?;
-    unique(
+    check_count("members", members.len(), MAX_MEMBERS)?;
+    check_sorted("members", members, |member| &member.key, |member| member.name.clone())?;
+    check_unique(
         "members",
         "name",
         members,
@@ -201,14 +201,14 @@ fn check_members(membership: &Membership) -> Result<(), MembershipFault> {
         |member| member.name.clone(),
     )?;
     for member in members {
-        sound(&member.name, &member.key)?;
-        listed(&member.name, &member.organisation, membership)?;
-        sorted("roles", &member.roles, |role| role, |_| member.name.clone())?;
+        check_key(&member.name, &member.key)?;
+        check_organisation_exists(&member.name, &member.organisation, membership)?;
+        check_sorted("roles", &member.roles, |role| role, |_| member.name.clone())?;
     }
     Ok(())
 }
 
-fn within(list: &'static str, count: usize, cap: usize) -> Result<(), MembershipFault> {
+fn check_count(list: &'static str, count: usize, cap: usize) -> Result<(), MembershipFault> {
     if count > cap {
         Err(MembershipFault::TooMany(list))
     } else {
@@ -216,7 +216,7 @@ fn within(list: &'static str, count: usize, cap: usize) -> Result<(), Membership
     }
 }
 
-fn sorted<'a, T, K: Ord + ?Sized + 'a>(
+fn check_sorted<'a, T, K: Ord + ?Sized + 'a>(
     list: &'static str,
     entries: &'a [T],
     key: impl Fn(&'a T) -> &'a K,
@@ -229,7 +229,7 @@ fn sorted<'a, T, K: Ord + ?Sized + 'a>(
     }
 }
 
-fn unique<T, K: Ord>(
+fn check_unique<T, K: Ord>(
     list: &'static str,
     what: &'static str,
     entries: &[T],
@@ -247,12 +247,12 @@ fn unique<T, K: Ord>(
     }
 }
 
-fn sound(name: &str, key: &quipu_crypto::key::PublicKey) -> Result<(), MembershipFault> {
+fn check_key(name: &str, key: &quipu_crypto::key::PublicKey) -> Result<(), MembershipFault> {
     key.check_enrolment()
         .map_err(|_| MembershipFault::UnsoundKey(name.to_owned()))
 }
 
-fn listed(name: &str, organisation: &str, membership: &Membership) -> Result<(), MembershipFault> {
+fn check_organisation_exists(name: &str, organisation: &str, membership: &Membership) -> Result<(), MembershipFault> {
     let found = membership
         .organisations
         .iter()
@@ -276,8 +276,8 @@ impl ChainTip {
 
     /// The hash of the change request in progress, if a `Joint` block is in force.
     #[must_use]
-    pub fn asked(&self) -> Option<Hash> {
-        self.in_force.asked.as_ref().map(|asked| asked.request)
+    pub fn pending_change(&self) -> Option<Hash> {
+        self.in_force.pending_change.as_ref().map(|asked| asked.request)
     }
 
     /// Builds the `Joint` record for `request`, to go into the next block.
@@ -291,7 +291,7 @@ impl ChainTip {
     /// not made under the joint membership.
     #[must_use]
     pub fn end_change(&self, certificate: &Certificate) -> Option<MembershipRecord> {
-        let asked = self.in_force.asked.as_ref()?;
+        let asked = self.in_force.pending_change.as_ref()?;
         (certificate.membership == self.in_force.height).then(|| MembershipRecord::Final {
             membership: asked.membership.as_ref().clone(),
             joint: self.in_force.height,
@@ -328,7 +328,7 @@ impl ChainTip {
         if !before.membership.parameters.certificates {
             return Err(ChangeFault::CertificatesOff);
         }
-        if before.asked.is_some() {
+        if before.pending_change.is_some() {
             return Err(ChangeFault::ChangeUnderWay);
         }
         if request.network != self.header.network {
@@ -360,7 +360,7 @@ impl ChainTip {
         ancestors: Option<&dyn Ancestors>,
     ) -> Result<(), Fault> {
         let before = &self.in_force;
-        let asked = before.asked.as_ref().filter(|asked| asked.request == request);
+        let asked = before.pending_change.as_ref().filter(|asked| asked.request == request);
         let Some(asked) = asked.filter(|_| before.height == joint) else {
             return Err(ChangeFault::NoJoint(joint).into());
         };

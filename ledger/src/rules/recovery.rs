@@ -9,13 +9,13 @@ use super::reconfiguration::{ChangeFault, check_approvals, check_membership};
 use super::{ChainTip, Fault};
 use crate::block::Block;
 use crate::membership::{Membership, MembershipRecord};
-use crate::recovery::{RECOVERY_LEAP, SignedRecovery};
+use crate::recovery::{RECOVERY_TERM_JUMP, SignedRecovery};
 
 /// The reason why a forced recovery block is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryFault {
     /// The term is low enough that the excluded nodes might reach it.
-    #[error("its term is less than {} above the parent's term", RECOVERY_LEAP)]
+    #[error("its term is less than {} above the parent's term", RECOVERY_TERM_JUMP)]
     TermTooNear,
     /// The request is for another network.
     #[error("the request is for another network")]
@@ -63,7 +63,7 @@ impl ChainTip {
         let certified = certificate.map_or(Height::ZERO, |certificate| certificate.height);
         let faults = [
             (
-                header.term < self.header.term.plus(RECOVERY_LEAP),
+                header.term < self.header.term.plus(RECOVERY_TERM_JUMP),
                 RecoveryFault::TermTooNear,
             ),
             (request.network != self.header.network, RecoveryFault::Network),

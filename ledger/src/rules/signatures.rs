@@ -12,7 +12,7 @@ use crate::block::Block;
 use crate::transaction::SignedTransaction;
 
 /// The maximum number of signatures in a batch, which bounds memory use. Batching gains little beyond a few hundred.
-pub const BATCH: usize = 2048;
+pub const SIGNATURE_BATCH_SIZE: usize = 2048;
 
 /// A transaction that makes its block invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,7 +55,7 @@ impl TransactionFault {
 /// # Errors
 /// The first transaction that has an invalid signature or is for another network than its block.
 pub fn check(blocks: &[&Block]) -> Result<(), BadTransaction> {
-    check_unless(blocks, |_| false)
+    check_unverified(blocks, |_| false)
 }
 
 /// Like [`check`], but skips the signature of each transaction for which `verified` returns true.
@@ -64,7 +64,7 @@ pub fn check(blocks: &[&Block]) -> Result<(), BadTransaction> {
 ///
 /// # Errors
 /// See [`check`].
-pub fn check_unless(
+pub fn check_unverified(
     blocks: &[&Block],
     mut verified: impl FnMut(&SignedTransaction) -> bool,
 ) -> Result<(), BadTransaction> {
@@ -79,18 +79,18 @@ pub fn check_unless(
             };
             if transaction.body().network != header.network {
                 // Verify the pending batch first, so that the earliest error is reported.
-                flush(&mut batch)?;
-                return Err(place.bad(TransactionFault::WrongNetwork));
+                verify_pending(&mut batch)?;
+                return Err(place.with_error(TransactionFault::WrongNetwork));
             }
             if !verified(transaction) {
                 batch.push((place, transaction.signed_hash()));
             }
-            if batch.len() == BATCH {
-                flush(&mut batch)?;
+            if batch.len() == SIGNATURE_BATCH_SIZE {
+                verify_pending(&mut batch)?;
             }
         }
     }
-    flush(&mut batch)
+    verify_pending(&mut batch)
 }
 
 /// Collects the signatures in `proposers` and those that [`check_unverified`] would verify. Returns `None` if a
@@ -98,7 +98,7 @@ pub fn check_unless(
 ///
 /// The caller can verify them in one batch, which matters because a lone signature costs as much as five more in a
 /// batch. If that fails, [`check_unverified`] and [`ProposerSignatures::check`] identify the invalid one.
-pub fn claims(
+pub fn collect_signatures(
     blocks: &[&Block],
     proposers: &ProposerClaims,
     mut verified: impl FnMut(&SignedTransaction) -> bool,
@@ -125,7 +125,7 @@ struct Place {
 }
 
 impl Place {
-    const fn bad(self, fault: TransactionFault) -> BadTransaction {
+    const fn with_error(self, fault: TransactionFault) -> BadTransaction {
         BadTransaction {
             height: self.height,
             position: self.position,
@@ -135,14 +135,14 @@ impl Place {
     }
 }
 
-fn flush(batch: &mut Vec<(Place, SignedHash)>) -> Result<(), BadTransaction> {
+fn verify_pending(batch: &mut Vec<(Place, SignedHash)>) -> Result<(), BadTransaction> {
     let (places, claims): (Vec<Place>, Vec<SignedHash>) = batch.drain(..).unzip();
     if signature::verify_batch(&claims) {
         return Ok(());
     }
     let verdicts = signature::verify_each(&claims);
     match places.iter().zip(verdicts).find(|(_, good)| !good) {
-        Some((place, _)) => Err(place.bad(TransactionFault::WrongSignature)),
+        Some((place, _)) => Err(place.with_error(TransactionFault::WrongSignature)),
         None => Ok(()),
     }
 }

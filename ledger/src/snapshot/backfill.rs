@@ -26,7 +26,7 @@ impl Store {
     /// # Errors
     /// [`StoreError::NotHere`] if block `last` was pruned or not fetched yet. Other errors if a block or record is
     /// corrupt.
-    pub fn past(&self, first: Height, last: Height, max_bytes: usize) -> Result<Vec<PastBlock>, StoreError> {
+    pub fn backfill_blocks(&self, first: Height, last: Height, max_bytes: usize) -> Result<Vec<PastBlock>, StoreError> {
         let view = self.view()?;
         let mut past = Vec::new();
         let (mut bytes, mut height) = (0_usize, last);
@@ -89,10 +89,10 @@ impl Past {
     /// [`StateSyncError::Deceit`] if a block or its results do not match the headers. Any error discards all pending
     /// blocks.
     pub fn add(&mut self, past: Vec<PastBlock>) -> Result<(), ArrivalError> {
-        self.take(past).inspect_err(|_| self.forget())
+        self.add_blocks(past).inspect_err(|_| self.forget())
     }
 
-    fn take(&mut self, past: Vec<PastBlock>) -> Result<(), ArrivalError> {
+    fn add_blocks(&mut self, past: Vec<PastBlock>) -> Result<(), ArrivalError> {
         for PastBlock { block, outcomes } in past {
             let Some((first, height)) = self.wanted().filter(|(first, last)| first <= last) else {
                 break;
@@ -103,9 +103,9 @@ impl Past {
             }
             self.pending.push((block, outcomes));
             let gap = self.store.gap().ok_or(Deceit::Results { height })?;
-            let below = self.below(&gap)?;
+            let below = self.commitment_below(&gap)?;
             if height == below.height.next().max(first) {
-                self.settle(gap, below)?;
+                self.store_pending(gap, below)?;
             }
         }
         Ok(())
@@ -113,7 +113,7 @@ impl Past {
 
     /// The next known execution commitment below the top of the gap: the one in the header of the gap's last block or,
     /// if that lies below the gap, the stored one just under the gap.
-    fn below(&self, gap: &Gap) -> Result<Executed, StoreError> {
+    fn commitment_below(&self, gap: &Gap) -> Result<Executed, StoreError> {
         let named = header(&self.store, gap.last.height)?.executed;
         let Some(under) = gap.first.previous().filter(|under| *under >= named.height) else {
             return Ok(named);
@@ -122,10 +122,10 @@ impl Past {
     }
 
     /// Verifies the pending results between the commitments `below` and `gap.last`, and stores the blocks.
-    fn settle(&mut self, gap: Gap, below: Executed) -> Result<(), ArrivalError> {
+    fn store_pending(&mut self, gap: Gap, below: Executed) -> Result<(), ArrivalError> {
         let mut blocks = std::mem::take(&mut self.pending);
         blocks.reverse();
-        let states = states(&self.store, below, gap.last)?;
+        let states = known_state_hashes(&self.store, below, gap.last)?;
         let mut chain = below.results_chain;
         let mut records = Vec::with_capacity(blocks.len());
         for (block, outcomes) in blocks {
@@ -150,7 +150,7 @@ impl Past {
             return Err(Deceit::Results { height }.into());
         }
         let rest = (below.height >= gap.first).then_some(Gap { last: below, ..gap });
-        Ok(self.store.put_past(&records, rest)?)
+        Ok(self.store.put_backfill(&records, rest)?)
     }
 }
 
@@ -170,7 +170,11 @@ pub(super) fn header(store: &Store, height: Height) -> Result<Header, StoreError
 
 /// The state digest and state root at heights in `below.height + 1..=last.height`, as far as they are known: from a
 /// header's commitment, or from the next height if that block has no transactions.
-fn states(store: &Store, below: Executed, last: Executed) -> Result<BTreeMap<Height, (Hash, Hash)>, StoreError> {
+fn known_state_hashes(
+    store: &Store,
+    below: Executed,
+    last: Executed,
+) -> Result<BTreeMap<Height, (Hash, Hash)>, StoreError> {
     let mut states = BTreeMap::from([(last.height, (last.state_digest, last.state_root))]);
     let mut height = below.height.next();
     loop {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
-use super::download::{chain_tip, committed};
+use super::download::{chain_tip, committed_height};
 use super::header_batch::Known;
 use super::{ArrivalError, Deceit};
 use crate::block::Header;
@@ -30,7 +30,7 @@ impl Outlook {
     /// # Errors
     /// If the store fails.
     pub fn new(store: &Store) -> Result<Self, ArrivalError> {
-        let from = committed(store)?.max(store.view()?.height());
+        let from = committed_height(store)?.max(store.view()?.height());
         Ok(Self {
             store: store.clone(),
             tip: chain_tip(store, from)?,
@@ -49,7 +49,7 @@ impl Outlook {
     /// # Errors
     /// [`InvalidSyncData::Headers`] if they do not extend the current tip, or are not certified.
     pub fn add(&mut self, run: HeaderRun) -> Result<(), ArrivalError> {
-        let judged = run.judge(&self.tip, self).map_err(Deceit::from)?;
+        let judged = run.verify(&self.tip, self).map_err(Deceit::from)?;
         self.tip = judged.tip;
         self.known.headers.extend(judged.known.headers);
         self.known.memberships.extend(judged.known.memberships);

@@ -16,7 +16,7 @@ use crate::store::schema::{decode_index, decode_state_value};
 /// A record takes at least eight bytes.
 const MAX_RECORDS: usize = MAX_CHUNK_BYTES / 8;
 /// The maximum size of a record's two length prefixes, in bytes. It matters when records are small.
-const LENGTHS: usize = 5;
+const LENGTH_PREFIX_BYTES: usize = 5;
 
 /// Consecutive records of the `state` or `journal` column family, in stored form and key order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,8 +32,8 @@ impl Chunk {
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> bool {
         let record = key.len().saturating_add(value.len());
         self.records.push((key.to_vec().into(), value.to_vec().into()));
-        self.bytes = self.bytes.saturating_add(record).saturating_add(LENGTHS);
-        self.bytes >= FULL_CHUNK_BYTES || ends_with(key, record)
+        self.bytes = self.bytes.saturating_add(record).saturating_add(LENGTH_PREFIX_BYTES);
+        self.bytes >= FULL_CHUNK_BYTES || is_chunk_boundary(key, record)
     }
 
     /// Whether the chunk has no records.
@@ -51,7 +51,7 @@ impl Chunk {
     /// The wire encoding.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        codec::encode_sized(self, self.bytes.saturating_add(LENGTHS))
+        codec::encode_sized(self, self.bytes.saturating_add(LENGTH_PREFIX_BYTES))
     }
 
     /// The hash of an encoded chunk.
@@ -92,7 +92,7 @@ impl Chunk {
 
 /// Whether a chunk ends after this record of `record` bytes. The key's hash decides, with a probability proportional to
 /// the record's size, so chunks average about [`CHUNK_BYTES`] whatever the size of the values.
-fn ends_with(key: &[u8], record: usize) -> bool {
+fn is_chunk_boundary(key: &[u8], record: usize) -> bool {
     let hash = Hash::of(Context::SnapshotCut, &[key]);
     let draw = hash
         .as_bytes()

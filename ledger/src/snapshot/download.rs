@@ -15,7 +15,7 @@ use quipu_crypto::key::PublicKey;
 
 use super::backfill::{Past, expect_block, header};
 use super::chunk::Chunk;
-use super::{ArrivalError, Deceit, failed};
+use super::{ArrivalError, Deceit, file_error};
 use crate::block::Block;
 use crate::execute::replay_boundary;
 use crate::rules::ChainTip;
@@ -61,13 +61,13 @@ pub struct Arrival {
     manifest: Option<SignedManifest>,
     /// The manifest's chunks that have not been downloaded yet.
     missing: BTreeSet<Hash>,
-    past: Past,
+    backfill: Past,
     /// The executed height that the staging store inherited from the node's own store.
     base: Height,
     /// The height that the node knows to be committed. The new store must reach it.
     committed: Height,
     /// The longest time that a transaction can outlive its block under any membership of the chain, in milliseconds.
-    memory_ms: u64,
+    replay_window_ms: u64,
 }
 
 impl Arrival {
@@ -77,30 +77,30 @@ impl Arrival {
     /// If a store or file operation fails.
     pub fn open(dir: &Path, own: &Store, settings: &StoreOptions) -> Result<Self, ArrivalError> {
         let place = dir.join(STORE);
-        fs::create_dir_all(dir.join(CHUNKS)).map_err(failed(dir))?;
+        fs::create_dir_all(dir.join(CHUNKS)).map_err(file_error(dir))?;
         let begun = Store::open_with(&place, settings).ok();
-        let store = match begun.filter(|store| is_begun(store, own)) {
+        let store = match begun.filter(|store| is_resumable(store, own)) {
             Some(store) => store,
-            None => begin(&place, own, settings)?,
+            None => create_staging_store(&place, own, settings)?,
         };
         let base = match store.gap() {
             Some(gap) => gap.first.previous().unwrap_or_default(),
             None => store.view()?.height(),
         };
         let mut arrival = Self {
-            memory_ms: store.longest_memory()?,
+            replay_window_ms: store.replay_window_ms()?,
             tip: chain_tip(&store, store.tip().height)?,
-            past: Past::new(store.clone()),
+            backfill: Past::new(store.clone()),
             dir: dir.to_owned(),
             store,
             manifest: None,
             missing: BTreeSet::new(),
             base,
-            committed: committed(own)?,
+            committed: committed_height(own)?,
         };
         if let Ok(bytes) = fs::read(dir.join(MANIFEST)) {
             arrival.manifest = SignedManifest::decode(&bytes).ok();
-            arrival.look_for_chunks();
+            arrival.find_missing_chunks();
         }
         Ok(arrival)
     }
@@ -141,8 +141,8 @@ impl Arrival {
             }
             above = above.previous().unwrap_or_default();
         }
-        match self.past.wanted() {
-            Some((first, last)) if !self.remembers_enough(image)? => Ok(Wanted::Blocks(first, last)),
+        match self.backfill.wanted() {
+            Some((first, last)) if !self.has_replay_window(image)? => Ok(Wanted::Blocks(first, last)),
             _ => Ok(Wanted::Nothing),
         }
     }
@@ -152,12 +152,12 @@ impl Arrival {
     /// # Errors
     /// [`InvalidSyncData::Headers`] if they do not extend it, or are not certified.
     pub fn add_headers(&mut self, run: HeaderRun) -> Result<(), ArrivalError> {
-        let judged = run.judge(&self.tip, &self.store).map_err(Deceit::from)?;
+        let judged = run.verify(&self.tip, &self.store).map_err(Deceit::from)?;
         let (tip, links) = (judged.tip.id(), &judged.links);
         self.store.append_headers(links, &judged.certificate, tip)?;
         self.tip = judged.tip;
-        self.memory_ms = self.store.longest_memory()?;
-        self.past.forget();
+        self.replay_window_ms = self.store.replay_window_ms()?;
+        self.backfill.forget();
         let last = self.tip.header().executed;
         let first = self.base.next();
         self.store
@@ -176,9 +176,9 @@ impl Arrival {
             return Err(Deceit::Manifest.into());
         }
         let path = self.dir.join(MANIFEST);
-        write(&path, &signed.encode())?;
+        write_atomically(&path, &signed.encode())?;
         self.manifest = Some(signed);
-        self.look_for_chunks();
+        self.find_missing_chunks();
         Ok(())
     }
 
@@ -190,7 +190,7 @@ impl Arrival {
         if Chunk::hash(bytes) != hash {
             return Err(Deceit::Chunk(hash).into());
         }
-        write(&self.chunk_file(hash), bytes)?;
+        write_atomically(&self.chunk_file(hash), bytes)?;
         self.missing.remove(&hash);
         Ok(())
     }
@@ -204,7 +204,7 @@ impl Arrival {
             return Ok(());
         };
         if last <= self.tip.header().executed.height {
-            return self.past.add(past);
+            return self.backfill.add(past);
         }
         let mut blocks = Vec::new();
         let mut height = last;
@@ -221,7 +221,7 @@ impl Arrival {
     /// Discards blocks whose results are not verified yet. Call this when switching peers, so that the new peer is not
     /// blamed for them.
     pub fn forget_pending(&mut self) {
-        self.past.forget();
+        self.backfill.forget();
     }
 
     /// Atomically replaces the node's store in `data` with the staging store. No other handle to either may be open.
@@ -231,16 +231,21 @@ impl Arrival {
     /// [`StateSyncError::Conflict`] if the new chain lacks a locally committed block. If a file operation fails, `data`
     /// holds either the old store or the new one.
     pub fn install(self, own: Store, data: &Path, beside: &[&str]) -> Result<(), ArrivalError> {
-        let committed = committed(&own)?;
+        let committed = committed_height(&own)?;
         if self.store.block_id(committed)? != own.block_id(committed)? {
             return Err(ArrivalError::Conflict(committed));
         }
-        self.store.take_promises(&own)?;
+        self.store.copy_raft_state(&own)?;
         self.store.flush()?;
-        let Self { dir, store, past, .. } = self;
+        let Self {
+            dir,
+            store,
+            backfill: past,
+            ..
+        } = self;
         drop((store, past, own));
         super::install::exchange(&dir.join(STORE), data, beside)?;
-        fs::remove_dir_all(&dir).map_err(failed(&dir))
+        fs::remove_dir_all(&dir).map_err(file_error(&dir))
     }
 
     /// Free bytes on the staging directory's file system.
@@ -264,7 +269,7 @@ impl Arrival {
     /// If the manifest file cannot be removed.
     pub fn forget_manifest(&mut self) -> Result<(), ArrivalError> {
         let path = self.dir.join(MANIFEST);
-        fs::remove_file(&path).map_err(failed(&path))?;
+        fs::remove_file(&path).map_err(file_error(&path))?;
         self.manifest = None;
         self.missing.clear();
         Ok(())
@@ -278,21 +283,26 @@ impl Arrival {
         let listed = self.manifest.iter().flat_map(|signed| &signed.manifest.chunks);
         let listed: BTreeSet<PathBuf> = listed.map(|hash| self.chunk_file(*hash)).collect();
         let chunks = self.dir.join(CHUNKS);
-        for entry in fs::read_dir(&chunks).map_err(failed(&chunks))? {
-            let path = entry.map_err(failed(&chunks))?.path();
+        for entry in fs::read_dir(&chunks).map_err(file_error(&chunks))? {
+            let path = entry.map_err(file_error(&chunks))?.path();
             if !listed.contains(&path) {
-                fs::remove_file(&path).map_err(failed(&path))?;
+                fs::remove_file(&path).map_err(file_error(&path))?;
             }
         }
         Ok(())
     }
 
     /// Deletes the staging store and recreates it from the node's own store.
-    pub(super) fn begin_anew(self, own: &Store, settings: &StoreOptions) -> Result<Self, ArrivalError> {
-        let Self { dir, store, past, .. } = self;
+    pub(super) fn reset_staging_store(self, own: &Store, settings: &StoreOptions) -> Result<Self, ArrivalError> {
+        let Self {
+            dir,
+            store,
+            backfill: past,
+            ..
+        } = self;
         drop((store, past));
         let place = dir.join(STORE);
-        fs::remove_dir_all(&place).map_err(failed(&place))?;
+        fs::remove_dir_all(&place).map_err(file_error(&place))?;
         Self::open(&dir, own, settings)
     }
 
@@ -304,35 +314,35 @@ impl Arrival {
         self.dir.join(CHUNKS).join(hash.to_string())
     }
 
-    fn look_for_chunks(&mut self) {
+    fn find_missing_chunks(&mut self) {
         let listed = self.manifest.iter().flat_map(|signed| &signed.manifest.chunks);
         let missing = listed.filter(|hash| !self.chunk_file(**hash).exists());
         self.missing = missing.copied().collect();
     }
 
     /// Whether all blocks needed to rebuild the replay-protection set at height `image` are stored, with their results.
-    fn remembers_enough(&self, image: Height) -> Result<bool, StoreError> {
+    fn has_replay_window(&self, image: Height) -> Result<bool, StoreError> {
         match self.store.gap() {
-            Some(gap) => Ok(gap.last.height < image && self.is_forgotten(gap.last.height, image)?),
+            Some(gap) => Ok(gap.last.height < image && self.is_outside_replay_window(gap.last.height, image)?),
             None => Ok(true),
         }
     }
 
     /// Whether every transaction of the block at `height` has left the replay-protection set by height `image`.
-    pub(super) fn is_forgotten(&self, height: Height, image: Height) -> Result<bool, StoreError> {
-        let latest = header(&self.store, height)?.time.plus(self.memory_ms);
+    pub(super) fn is_outside_replay_window(&self, height: Height, image: Height) -> Result<bool, StoreError> {
+        let latest = header(&self.store, height)?.time.plus(self.replay_window_ms);
         Ok(latest <= replay_boundary(header(&self.store, image)?.time))
     }
 }
 
 /// The highest block in `own` that is known to be committed.
-pub(super) fn committed(own: &Store) -> Result<Height, StoreError> {
+pub(super) fn committed_height(own: &Store) -> Result<Height, StoreError> {
     Ok(own.commit_hint()?.min(own.tip().height))
 }
 
 /// Whether `store` is a staging store of the same node as `own`, with a higher, certified tip. After a crash during
 /// installation, the staging directory may instead hold the replaced store, whose tip is not proven final.
-fn is_begun(store: &Store, own: &Store) -> bool {
+fn is_resumable(store: &Store, own: &Store) -> bool {
     let tip = store.tip();
     let certificate = store.certificate(tip.height).ok().flatten();
     let same = (store.network(), store.incarnation()) == (own.network(), own.incarnation());
@@ -341,9 +351,9 @@ fn is_begun(store: &Store, own: &Store) -> bool {
 
 /// Creates the staging store as a copy of `own`, truncated to its executed height. If `own` has a gap, the copy starts
 /// from block 0 instead, because a store can have only one gap.
-fn begin(place: &Path, own: &Store, settings: &StoreOptions) -> Result<Store, ArrivalError> {
+fn create_staging_store(place: &Path, own: &Store, settings: &StoreOptions) -> Result<Store, ArrivalError> {
     if place.exists() {
-        fs::remove_dir_all(place).map_err(failed(place))?;
+        fs::remove_dir_all(place).map_err(file_error(place))?;
     }
     let store = if own.gap().is_some() {
         let genesis = block(own, Height::ZERO)?;
@@ -376,7 +386,7 @@ pub(super) fn block(store: &Store, height: Height) -> Result<Block, StoreError> 
 }
 
 /// Writes a file atomically, through a temporary file and a rename.
-fn write(path: &Path, bytes: &[u8]) -> Result<(), ArrivalError> {
+fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), ArrivalError> {
     let draft = path.with_extension("new");
     let _leftover = fs::remove_file(&draft);
     let write = || {
@@ -385,5 +395,5 @@ fn write(path: &Path, bytes: &[u8]) -> Result<(), ArrivalError> {
         file.sync_data()?;
         fs::rename(&draft, path)
     };
-    write().map_err(failed(path))
+    write().map_err(file_error(path))
 }

@@ -13,7 +13,7 @@ use super::backfill::header;
 use crate::block::{Block, BlockError, Header, Kind};
 use crate::certificate::{self, Certificate, CertificateFault};
 use crate::codec;
-use crate::limits::{MAX_HEADER_BYTES, MAX_HEADER_RUN, RUN_BYTES};
+use crate::limits::{BLOCK_BATCH_BYTES, MAX_HEADER_BATCH, MAX_HEADER_BYTES};
 use crate::membership::Membership;
 use crate::rules::{Ancestors, ChainTip, Fault, ProposerClaims};
 use crate::store::schema::{Family, decode_height_key, height_key};
@@ -71,9 +71,9 @@ impl Store {
     /// # Errors
     /// If a record is corrupt.
     pub fn header_run(&self, first: Height) -> Result<Option<HeaderRun>, StoreError> {
-        let (mut most, mut longer) = (MAX_HEADER_RUN, None);
-        while let Some(run) = self.short_run(first, most)? {
-            if most == 1 || run.length() <= RUN_BYTES.saturating_mul(3) / 2 {
+        let (mut most, mut longer) = (MAX_HEADER_BATCH, None);
+        while let Some(run) = self.header_batch_up_to(first, most)? {
+            if most == 1 || run.length() <= BLOCK_BATCH_BYTES.saturating_mul(3) / 2 {
                 return Ok(Some(run));
             }
             // Membership blocks can be large. Try a shorter batch, and fall back to this one if that has no
@@ -84,7 +84,7 @@ impl Store {
         Ok(longer)
     }
 
-    fn short_run(&self, first: Height, most: usize) -> Result<Option<HeaderRun>, StoreError> {
+    fn header_batch_up_to(&self, first: Height, most: usize) -> Result<Option<HeaderRun>, StoreError> {
         let most = u64::try_from(most).unwrap_or(u64::MAX);
         let mut last = None;
         // End at the last certificate in the first half of the range or, failing that, at the first one after it.
@@ -138,7 +138,7 @@ impl HeaderRun {
     }
 
     /// Verifies that the batch extends `tip` and is certified. `stored` provides the chain up to `tip`.
-    pub(crate) fn judge(self, tip: &ChainTip, stored: &dyn Ancestors) -> Result<Judged, RunFault> {
+    pub(crate) fn verify(self, tip: &ChainTip, stored: &dyn Ancestors) -> Result<Judged, RunFault> {
         let mut tip = tip.clone();
         let mut ahead = Ahead::new(stored);
         let mut claims = ProposerClaims::default();
@@ -155,7 +155,7 @@ impl HeaderRun {
                 if block.header().kind != Kind::Membership {
                     return Err(form(BlockError::WrongKind));
                 }
-                tip.check_among(&block, &ahead).map_err(rule)?
+                tip.check_with_ancestors(&block, &ahead).map_err(rule)?
             } else {
                 let error = |error| form(BlockError::Decode { part: "header", error });
                 let header: Header = codec::decode(&link.header, MAX_HEADER_BYTES).map_err(error)?;
@@ -174,7 +174,7 @@ impl HeaderRun {
             height,
             fault: Box::new(fault),
         })?;
-        certificate::judge(&self.certificate, tip.header(), tip.membership())
+        certificate::verify(&self.certificate, tip.header(), tip.membership())
             .map_err(|fault| RunFault::Certificate { height, fault })?;
         Ok(Judged {
             tip,

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::{ArrivalError, failed};
+use super::{ArrivalError, file_error};
 
 /// Exchanges the directories `made` and `data`. The files named in `beside` must stay in `data`, so they are first
 /// copied into `made`.
@@ -18,15 +18,15 @@ pub(super) fn exchange(made: &Path, data: &Path, beside: &[&str]) -> Result<(), 
         let (from, to) = (data.join(name), made.join(name));
         fs::copy(&from, &to)
             .and_then(|_| File::open(&to)?.sync_all())
-            .map_err(failed(&from))?;
+            .map_err(file_error(&from))?;
     }
-    sync(made)?;
+    sync_dir(made)?;
     renameat_with(CWD, made, CWD, data, RenameFlags::EXCHANGE)
         .map_err(io::Error::from)
-        .map_err(failed(data))?;
-    [made, data].into_iter().filter_map(Path::parent).try_for_each(sync)
+        .map_err(file_error(data))?;
+    [made, data].into_iter().filter_map(Path::parent).try_for_each(sync_dir)
 }
 
-fn sync(dir: &Path) -> Result<(), ArrivalError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed(dir))
+fn sync_dir(dir: &Path) -> Result<(), ArrivalError> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(file_error(dir))
 }

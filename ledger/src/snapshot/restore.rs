@@ -15,7 +15,7 @@ use quipu_crypto::merkle::Frontier;
 use super::backfill::header;
 use super::chunk::Chunk;
 use super::download::{Arrival, block};
-use super::{ArrivalError, Deceit, failed};
+use super::{ArrivalError, Deceit, file_error};
 use crate::block::Executed;
 use crate::execute::{Remembered, replay_boundary};
 use crate::journal::{Entry, Journal};
@@ -53,12 +53,12 @@ impl Arrival {
             return Ok(Assembled::Deceived(self, signed, deceit));
         }
         let deceit = Deceit::State(manifest.height);
-        let named = first_named(self.store(), manifest.height)?;
-        match self.load(manifest)? {
+        let named = first_commitment_from(self.store(), manifest.height)?;
+        match self.load_snapshot(manifest)? {
             Some((executed, lattice)) if named.height > executed.height || named == executed => {
                 // Record the executed height only after this check, so that a rejected state is never marked as
                 // executed.
-                self.store().begin_at(executed, &lattice)?;
+                self.store().set_executed(executed, &lattice)?;
             }
             _ => {
                 self.forget_manifest()?;
@@ -75,7 +75,7 @@ impl Arrival {
         if !is_true {
             drop(executor);
             // Discard everything that was derived from the invalid state.
-            let mut arrival = self.begin_anew(own, settings)?;
+            let mut arrival = self.reset_staging_store(own, settings)?;
             arrival.forget_manifest()?;
             return Ok(Assembled::Deceived(arrival, signed, deceit));
         }
@@ -94,14 +94,14 @@ impl Arrival {
 
     /// Loads the chunks and rebuilds the replay-protection set. Returns the execution commitment at the snapshot's
     /// height and the LtHash behind its state digest, or `None` if the chunks are malformed.
-    fn load(&self, manifest: &Manifest) -> Result<Option<(Executed, LatticeHash)>, ArrivalError> {
+    fn load_snapshot(&self, manifest: &Manifest) -> Result<Option<(Executed, LatticeHash)>, ArrivalError> {
         let store = self.store();
         store.clear_state()?;
         let (mut lattice, mut last) = (LatticeHash::new(), None);
         let digesting = header(store, Height::ZERO)?.digesting();
         let (state, journal) = manifest.parts();
         for hash in state {
-            let bytes = self.chunk(*hash)?;
+            let bytes = self.read_chunk(*hash)?;
             let Ok(records) = Chunk::decode(&bytes) else {
                 return Ok(None);
             };
@@ -118,7 +118,7 @@ impl Arrival {
         let Some(state_root) = self.load_journal(journal, manifest.height)? else {
             return Ok(None);
         };
-        self.remember(manifest.height)?;
+        self.rebuild_replay_protection(manifest.height)?;
         let executed = Executed {
             height: manifest.height,
             state_digest: lattice.digest(),
@@ -130,12 +130,12 @@ impl Arrival {
 
     /// Reads a downloaded chunk. It was verified on arrival, so a hash mismatch is the local disk's fault, not a
     /// peer's.
-    fn chunk(&self, hash: Hash) -> Result<Vec<u8>, ArrivalError> {
+    fn read_chunk(&self, hash: Hash) -> Result<Vec<u8>, ArrivalError> {
         let path = self.chunk_file(hash);
-        let bytes = fs::read(&path).map_err(failed(&path))?;
+        let bytes = fs::read(&path).map_err(file_error(&path))?;
         if Chunk::hash(&bytes) != hash {
-            fs::remove_file(&path).map_err(failed(&path))?;
-            return Err(failed(&path)(io::Error::new(
+            fs::remove_file(&path).map_err(file_error(&path))?;
+            return Err(file_error(&path)(io::Error::new(
                 ErrorKind::InvalidData,
                 "the downloaded chunk is damaged",
             )));
@@ -147,7 +147,7 @@ impl Arrival {
     fn load_journal(&self, chunks: &[Hash], height: Height) -> Result<Option<Hash>, ArrivalError> {
         let mut journal = Journal::restore(Vec::new(), Frontier::new());
         for hash in chunks {
-            let Ok(entries) = Chunk::decode_entries(&self.chunk(*hash)?) else {
+            let Ok(entries) = Chunk::decode_entries(&self.read_chunk(*hash)?) else {
                 return Ok(None);
             };
             let follow = entries
@@ -158,7 +158,7 @@ impl Arrival {
                 return Ok(None);
             }
             let entries: Vec<Entry> = entries.into_iter().map(|(_, entry)| entry).collect();
-            self.store().put_entries(&mut journal, &entries)?;
+            self.store().put_journal_entries(&mut journal, &entries)?;
         }
         let genesis = block(self.store(), Height::ZERO)?;
         let kept = genesis.membership().is_some_and(|first| first.parameters.state_proofs);
@@ -171,12 +171,12 @@ impl Arrival {
     }
 
     /// Rebuilds the replay-protection set as of height `image` from the blocks up to that height.
-    fn remember(&self, image: Height) -> Result<(), ArrivalError> {
+    fn rebuild_replay_protection(&self, image: Height) -> Result<(), ArrivalError> {
         let store = self.store();
         let boundary = replay_boundary(header(store, image)?.time);
         let mut at = Some(image);
         while let Some(height) = at {
-            if self.is_forgotten(height, image)? {
+            if self.is_outside_replay_window(height, image)? {
                 break;
             }
             let results = store.view()?.results(height)?;
@@ -187,7 +187,7 @@ impl Arrival {
                 known.filter(|(_, outcome)| !matches!(outcome, Outcome::Failed(Reason::Expired | Reason::Duplicate)));
             let entries = known.map(|(transaction, _)| Remembered::of(transaction));
             let entries: Vec<Remembered> = entries.filter(|entry| entry.expires_at > boundary).collect();
-            store.put_recent(&entries)?;
+            store.put_replay_keys(&entries)?;
             at = height.previous();
         }
         Ok(())
@@ -195,7 +195,7 @@ impl Arrival {
 }
 
 /// The first execution commitment in a header whose executed height is at least `height`.
-fn first_named(store: &Store, height: Height) -> Result<Executed, StoreError> {
+fn first_commitment_from(store: &Store, height: Height) -> Result<Executed, StoreError> {
     let mut at = height.next();
     loop {
         let named = header(store, at)?.executed;

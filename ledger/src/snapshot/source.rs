@@ -19,7 +19,7 @@ pub struct Image<'s> {
     view: ReadView<'s>,
     manifest: Manifest,
     /// The column family and first key of each chunk.
-    begins: BTreeMap<Hash, (Family, Box<[u8]>)>,
+    chunk_starts: BTreeMap<Hash, (Family, Box<[u8]>)>,
     _offered: Offered<'s>,
 }
 
@@ -31,7 +31,7 @@ impl<'s> Image<'s> {
     /// If a record cannot be read.
     pub fn take(store: &'s Store) -> Result<Option<Self>, StoreError> {
         let view = store.view()?;
-        let offered = store.offer(view.height());
+        let offered = store.pin_snapshot(view.height());
         // Use the last block with transactions: a header will eventually commit to its result, but no block is made
         // just to commit to the result of an empty one.
         let height = store.last_change(view.height())?;
@@ -46,7 +46,7 @@ impl<'s> Image<'s> {
         let mut begins = BTreeMap::new();
         for family in [Family::State, Family::Journal] {
             let mut next: Box<[u8]> = Box::default();
-            while let Some(Read { chunk, first, after }) = read(&view, family, &next)? {
+            while let Some(Read { chunk, first, after }) = read_chunk(&view, family, &next)? {
                 if manifest.chunks.len() == MAX_CHUNKS {
                     return Ok(None);
                 }
@@ -64,7 +64,7 @@ impl<'s> Image<'s> {
         Ok(Some(Self {
             view,
             manifest,
-            begins,
+            chunk_starts: begins,
             _offered: offered,
         }))
     }
@@ -80,10 +80,10 @@ impl<'s> Image<'s> {
     /// # Errors
     /// If a record cannot be read.
     pub fn chunk(&self, hash: Hash) -> Result<Option<Vec<u8>>, StoreError> {
-        let Some((family, first)) = self.begins.get(&hash) else {
+        let Some((family, first)) = self.chunk_starts.get(&hash) else {
             return Ok(None);
         };
-        Ok(read(&self.view, *family, first)?.map(|read| read.chunk.encode()))
+        Ok(read_chunk(&self.view, *family, first)?.map(|read| read.chunk.encode()))
     }
 }
 
@@ -96,7 +96,7 @@ struct Read {
 }
 
 /// Reads the chunk that starts with the first record at or after `from`.
-fn read(view: &ReadView<'_>, family: Family, from: &[u8]) -> Result<Option<Read>, StoreError> {
+fn read_chunk(view: &ReadView<'_>, family: Family, from: &[u8]) -> Result<Option<Read>, StoreError> {
     let mut chunk = Chunk::default();
     let mut first = None;
     let mut last: Box<[u8]> = Box::default();

@@ -33,7 +33,7 @@ impl Store {
     ///
     /// # Errors
     /// If the newest certificate or the record of the executed height is corrupt.
-    pub fn standing(&self) -> Result<Standing, StoreError> {
+    pub fn summary(&self) -> Result<Standing, StoreError> {
         let newest = self.newest_certificate()?;
         Ok(Standing {
             network: self.network(),
@@ -59,7 +59,7 @@ impl Store {
     ///
     /// # Errors
     /// Like [`Self::open`], or if the write fails.
-    pub fn renew(dir: &Path, incarnation: Incarnation) -> Result<(), OpenError> {
+    pub fn reset_incarnation(dir: &Path, incarnation: Incarnation) -> Result<(), OpenError> {
         let store = Self::open(dir)?;
         let database = &store.0.database;
         let family = database.family(Family::Meta)?;
@@ -68,8 +68,8 @@ impl Store {
         for key in [meta::START, meta::RECOVER, meta::SIGNED] {
             batch.delete_cf(family, key);
         }
-        for peer in store.promises()?.into_keys() {
-            batch.delete_cf(family, schema::promise_key(peer));
+        for peer in store.peer_watermarks()?.into_keys() {
+            batch.delete_cf(family, schema::peer_watermark_key(peer));
         }
         // Clear the vote, but keep the tip's term: the node must never campaign in a term below it.
         let vote = VoteRecord {

@@ -47,7 +47,7 @@ pub(crate) struct Database {
     dir: PathBuf,
     writable: bool,
     /// The sequence that samples which of execution's reads fill the block cache.
-    lot: AtomicU32,
+    cache_sampler: AtomicU32,
 }
 
 /// How to open a database.
@@ -98,12 +98,12 @@ impl Database {
                 DB::open_cf_descriptors_as_secondary(&database, dir, scratch, of_log)
             }
         };
-        let db = opened.map_err(|error| explain(dir, mode, &error))?;
+        let db = opened.map_err(|error| classify_open_error(dir, mode, &error))?;
         Ok(Self {
             db,
             dir: dir.to_owned(),
             writable: matches!(mode, Mode::Create | Mode::Write),
-            lot: AtomicU32::new(0),
+            cache_sampler: AtomicU32::new(0),
         })
     }
 
@@ -129,18 +129,18 @@ impl Database {
     }
 
     /// An integer property of a column family, or 0 if RocksDB does not report it.
-    pub(super) fn number(&self, family: Family, property: &str) -> Result<u64, StoreError> {
+    pub(super) fn int_property(&self, family: Family, property: &str) -> Result<u64, StoreError> {
         let number = self.db.property_int_value_cf(self.family(family)?, property);
         Ok(number?.unwrap_or(0))
     }
 
     /// An integer property of the whole database, or 0 if RocksDB does not report it.
-    pub(super) fn number_of_all(&self, property: &str) -> Result<u64, StoreError> {
+    pub(super) fn db_int_property(&self, property: &str) -> Result<u64, StoreError> {
         Ok(self.db.property_int_value(property)?.unwrap_or(0))
     }
 
     /// Sets a boolean option of a column family until the database is closed.
-    pub(super) fn switch(&self, family: Family, option: &str, on: bool) -> Result<(), StoreError> {
+    pub(super) fn set_bool_option(&self, family: Family, option: &str, on: bool) -> Result<(), StoreError> {
         Ok(self
             .db
             .set_options_cf(self.family(family)?, &[(option, &on.to_string())])?)
@@ -149,12 +149,12 @@ impl Database {
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.db
             .get_cf(self.family(family)?, key)
-            .map_err(|error| failed(family, error))
+            .map_err(|error| read_error(family, error))
     }
 
     pub(super) fn contains(&self, family: Family, key: &[u8]) -> Result<bool, StoreError> {
         let found = self.db.get_pinned_cf(self.family(family)?, key);
-        Ok(found.map_err(|error| failed(family, error))?.is_some())
+        Ok(found.map_err(|error| read_error(family, error))?.is_some())
     }
 
     /// Looks up `keys` in one multi-get, and maps each result with `read`, in the order of `keys`.
@@ -170,7 +170,7 @@ impl Database {
             .batched_multi_get_cf_opt(handle, keys, false, &self.scattered_read(family));
         let answers = keys.iter().zip(found);
         answers
-            .map(|(key, value)| read(key, value.map_err(|error| failed(family, error))?.as_deref()))
+            .map(|(key, value)| read(key, value.map_err(|error| read_error(family, error))?.as_deref()))
             .collect()
     }
 
@@ -204,7 +204,7 @@ impl Database {
     }
 
     /// An iterator for execution's neighbour lookups, with the cache policy of [`Self::scattered_read`].
-    pub(super) fn order(&self, family: Family) -> Result<DBRawIterator<'_>, StoreError> {
+    pub(super) fn neighbour_iterator(&self, family: Family) -> Result<DBRawIterator<'_>, StoreError> {
         Ok(self
             .db
             .raw_iterator_cf_opt(self.family(family)?, self.scattered_read(family)))
@@ -218,7 +218,7 @@ impl Database {
     fn scattered_read(&self, family: Family) -> ReadOptions {
         let mut how = ReadOptions::default();
         if matches!(family, Family::State | Family::Places) {
-            how.fill_cache(self.lot.fetch_add(GOLDEN_STEP, Ordering::Relaxed) < u32::MAX / KEEP_ONE_IN);
+            how.fill_cache(self.cache_sampler.fetch_add(GOLDEN_STEP, Ordering::Relaxed) < u32::MAX / KEEP_ONE_IN);
         }
         how
     }
@@ -248,7 +248,7 @@ impl Database {
                 error: format!("{} has too many tables for the limit on open files", family.name()),
             });
         }
-        read_range(records, range, go_on).map_err(|error| failed(family, error))
+        read_range(records, range, go_on).map_err(|error| read_error(family, error))
     }
 
     /// [`Self::check_tables`] for the range of one table that overlaps no other. Point lookups are enough for it, and
@@ -266,7 +266,7 @@ impl Database {
         if !options::is_log(family) {
             return self.check_tables(family, range, go_on);
         }
-        read_range(Scan::Lookups(source, Ok(None)), range, go_on).map_err(|error| failed(family, error))
+        read_range(Scan::Lookups(source, Ok(None)), range, go_on).map_err(|error| read_error(family, error))
     }
 
     /// Compacts the key range from `first` to `end`, which frees the space of deleted records.
@@ -285,7 +285,7 @@ impl Database {
     }
 
     /// Cancels running compactions and prevents new ones. RocksDB flushes the memtables first.
-    pub(super) fn end_merges(&self) {
+    pub(super) fn cancel_compactions(&self) {
         self.db.cancel_all_background_work(true);
     }
 
@@ -322,7 +322,7 @@ impl Database {
 }
 
 /// Converts a read error. The message names the column family, because the remedy depends on it.
-pub(super) fn failed(family: Family, error: rocksdb::Error) -> StoreError {
+pub(super) fn read_error(family: Family, error: rocksdb::Error) -> StoreError {
     let is_io = error.kind() == ErrorKind::IOError || is_environmental(error.as_ref());
     let text = format!("reading {}: {}", family.name(), error.into_string());
     if is_io {
@@ -371,7 +371,7 @@ fn read_format(bytes: &[u8]) -> u32 {
 
 /// Classifies a failure to open: locked, another format version (which may have other column families), corruption, or
 /// any other RocksDB error.
-fn explain(dir: &Path, mode: &Mode<'_>, error: &rocksdb::Error) -> OpenError {
+fn classify_open_error(dir: &Path, mode: &Mode<'_>, error: &rocksdb::Error) -> OpenError {
     let text = error.as_ref();
     let is_locked = text.contains("While lock file") && !text.contains("No locks available");
     if is_locked || text.contains("lock hold by current process") {
@@ -423,7 +423,7 @@ mod tests {
         }
         before(&database);
         database.compact(Family::State, b"a", b"z").unwrap();
-        let level = |level| database.number(Family::State, &format!("rocksdb.num-files-at-level{level}"));
+        let level = |level| database.int_property(Family::State, &format!("rocksdb.num-files-at-level{level}"));
         (0..7).map(|number| level(number).unwrap()).sum()
     }
 
@@ -485,6 +485,6 @@ mod tests {
     #[test]
     fn after_their_end_no_merge_begins() {
         assert_eq!(tables_after_a_merge(|_| ()), 1);
-        assert_eq!(tables_after_a_merge(Database::end_merges), 3);
+        assert_eq!(tables_after_a_merge(Database::cancel_compactions), 3);
     }
 }

@@ -35,7 +35,7 @@ pub enum OpenError {
     #[error(
         "the store in {} has format {found}, this program reads format {known}: {}",
         dir.display(),
-        other_version(*found, *known)
+        format_advice(*found, *known)
     )]
     Format {
         /// The directory.
@@ -64,7 +64,7 @@ pub enum OpenError {
 }
 
 /// Advice for a store with another format version.
-const fn other_version(found: u32, known: u32) -> &'static str {
+const fn format_advice(found: u32, known: u32) -> &'static str {
     if found < known {
         "an earlier version wrote it. Nothing was changed. Keep using that version, or migrate the ledger \
              as described in docs/operating.md, \"Upgrading\""
@@ -133,7 +133,7 @@ pub enum StoreError {
         from: Height,
     },
     /// A block is corrupt, unreadable or missing.
-    #[error("block {height} {}: {damage}", verdict(damage))]
+    #[error("block {height} {}: {damage}", describe_failure(damage))]
     DamagedBlock {
         /// The height of the block.
         height: Height,
@@ -169,7 +169,7 @@ pub enum StoreError {
 impl StoreError {
     /// Whether a read failed with an I/O error instead of returning corrupt data, so that a retry may succeed.
     #[must_use]
-    pub const fn may_pass(&self) -> bool {
+    pub const fn is_transient(&self) -> bool {
         matches!(
             self,
             Self::Disk(_)
@@ -230,7 +230,7 @@ pub(super) fn is_missing_file(message: &str) -> bool {
     causes.iter().any(|cause| message.contains(cause))
 }
 
-const fn verdict(damage: &BlockDamage) -> &'static str {
+const fn describe_failure(damage: &BlockDamage) -> &'static str {
     match damage {
         BlockDamage::NotRead(_) => "cannot be read",
         _ => "is damaged",

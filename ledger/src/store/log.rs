@@ -18,7 +18,7 @@ use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::merkle::Frontier;
 use rocksdb::WriteBatch;
 
-use self::repair::{Named, unreadable};
+use self::repair::{Named, block_read_error};
 use super::db::{Database, Durability};
 use super::error::{BlockDamage, StoreError};
 use super::schema::{
@@ -86,12 +86,12 @@ pub(super) fn put_header(database: &Database, batch: &mut WriteBatch, block: &Bl
 /// The id of the block whose header is stored at `height`.
 pub(super) fn read_id(database: &Database, height: Height) -> Result<BlockId, StoreError> {
     let bytes = database.get(Family::Headers, &height_key(height));
-    let bytes = bytes.map_err(|error| unreadable(height, error))?;
-    let (record, header) = check_header(height, &bytes.ok_or_else(|| missing(height))?)?;
+    let bytes = bytes.map_err(|error| block_read_error(height, error))?;
+    let (record, header) = check_header(height, &bytes.ok_or_else(|| missing_header(height))?)?;
     Ok(id_of(&header, record.hash))
 }
 
-pub(super) fn missing(height: Height) -> StoreError {
+pub(super) fn missing_header(height: Height) -> StoreError {
     StoreError::DamagedBlock {
         height,
         damage: BlockDamage::NoHeader,
@@ -156,7 +156,7 @@ impl Store {
                 | LogChange::Remember { .. }
                 | LogChange::Start(_)
                 | LogChange::Recover(_)
-                | LogChange::Signed(_) => self.put_promise(&mut batch, change)?,
+                | LogChange::Signed(_) => self.put_raft_state(&mut batch, change)?,
             }
         }
         let durability = if sync { Durability::Synced } else { Durability::Logged };
@@ -165,7 +165,7 @@ impl Store {
         Ok(())
     }
 
-    fn put_promise(&self, batch: &mut WriteBatch, change: &LogChange) -> Result<(), StoreError> {
+    fn put_raft_state(&self, batch: &mut WriteBatch, change: &LogChange) -> Result<(), StoreError> {
         let family = self.0.database.family(Family::Meta)?;
         match change {
             LogChange::Vote(vote) => batch.put_cf(family, meta::VOTE, codec::encode(vote)),
@@ -175,7 +175,7 @@ impl Store {
             LogChange::Recover(None) => batch.delete_cf(family, meta::RECOVER),
             LogChange::Signed(signed) => batch.put_cf(family, meta::SIGNED, codec::encode(signed)),
             LogChange::Remember { peer, promise } => {
-                batch.put_cf(family, schema::promise_key(*peer), codec::encode(promise));
+                batch.put_cf(family, schema::peer_watermark_key(*peer), codec::encode(promise));
             }
             LogChange::Append(_) | LogChange::Restore(_) | LogChange::Truncate { .. } | LogChange::Certify(_) => {}
         }
@@ -249,8 +249,8 @@ impl Store {
         let damaged = |damage| StoreError::DamagedBlock { height, damage };
         let body = self.0.database.get(Family::Bodies, &height_key(height));
         let body = body
-            .map_err(|error| unreadable(height, error))?
-            .ok_or_else(|| self.no_body(height, damaged(BlockDamage::NoBody)))?;
+            .map_err(|error| block_read_error(height, error))?
+            .ok_or_else(|| self.missing_body_error(height, damaged(BlockDamage::NoBody)))?;
         let block = Block::from_parts(record.header, record.signature, body);
         block.map(Some).map_err(|error| damaged(BlockDamage::Block(error)))
     }
@@ -274,17 +274,17 @@ impl Store {
 
     /// The stored record of the header at `height`, with its hash and signature.
     pub(crate) fn header_record(&self, height: Height) -> Result<HeaderRecord, StoreError> {
-        let (record, _) = self.read_header(height)?.ok_or_else(|| missing(height))?;
+        let (record, _) = self.read_header(height)?.ok_or_else(|| missing_header(height))?;
         Ok(record)
     }
 
     fn read_header(&self, height: Height) -> Result<Option<(HeaderRecord, Header)>, StoreError> {
         let tip = self.tip().height; // read first, so that a concurrently appended block is not reported missing
         let bytes = self.0.database.get(Family::Headers, &height_key(height));
-        match bytes.map_err(|error| unreadable(height, error))? {
+        match bytes.map_err(|error| block_read_error(height, error))? {
             Some(bytes) => check_header(height, &bytes).map(Some),
             None if height > tip => Ok(None),
-            None => Err(missing(height)),
+            None => Err(missing_header(height)),
         }
     }
 
@@ -425,13 +425,13 @@ impl Store {
     ///
     /// # Errors
     /// If a record is corrupt.
-    pub fn promises(&self) -> Result<BTreeMap<Slot, PromiseRecord>, StoreError> {
+    pub fn peer_watermarks(&self) -> Result<BTreeMap<Slot, PromiseRecord>, StoreError> {
         let mut promises = BTreeMap::new();
         let mut records = self.0.database.iterate(Family::Meta)?;
         records.seek(meta::PROMISE);
         while let Some((key, value)) = records.item().filter(|(key, _)| key.starts_with(meta::PROMISE)) {
-            let slot = decoded(Family::Meta, key, schema::decode_promise_key(key))?;
-            let promise = decoded(Family::Meta, key, schema::decode_promise(value))?;
+            let slot = decoded(Family::Meta, key, schema::decode_peer_watermark_key(key))?;
+            let promise = decoded(Family::Meta, key, schema::decode_peer_watermark(value))?;
             promises.insert(slot, promise);
             records.next();
         }
@@ -461,14 +461,14 @@ impl Store {
             let Some(id) = self.block_id(Height(frontier.count()))? else {
                 break;
             };
-            push(&mut frontier, &id.hash);
+            push_chain_leaf(&mut frontier, &id.hash);
         }
         Ok(frontier)
     }
 }
 
 /// Appends a block's hash to the tree under `chain_root`.
-pub(super) fn push(frontier: &mut Frontier, hash: &Hash) {
+pub(super) fn push_chain_leaf(frontier: &mut Frontier, hash: &Hash) {
     frontier.push(rules::chain_leaf(hash));
 }
 

@@ -199,7 +199,7 @@ pub fn decode_height_key(bytes: &[u8]) -> Result<Height, DecodeError> {
 
 /// The key in `meta` of a peer's watermark.
 #[must_use]
-pub fn promise_key(slot: Slot) -> Vec<u8> {
+pub fn peer_watermark_key(slot: Slot) -> Vec<u8> {
     let mut key = meta::PROMISE.to_vec();
     key.extend_from_slice(&slot.0.to_be_bytes());
     key
@@ -209,7 +209,7 @@ pub fn promise_key(slot: Slot) -> Vec<u8> {
 ///
 /// # Errors
 /// If the prefix or the length is wrong.
-pub fn decode_promise_key(bytes: &[u8]) -> Result<Slot, DecodeError> {
+pub fn decode_peer_watermark_key(bytes: &[u8]) -> Result<Slot, DecodeError> {
     let slot = bytes.strip_prefix(meta::PROMISE).ok_or(DecodeError::Malformed)?;
     let slot: [u8; 4] = slot.try_into().map_err(|_| DecodeError::Malformed)?;
     Ok(Slot(u32::from_be_bytes(slot)))
@@ -219,7 +219,7 @@ pub fn decode_promise_key(bytes: &[u8]) -> Result<Slot, DecodeError> {
 ///
 /// # Errors
 /// If the bytes are malformed.
-pub fn decode_promise(bytes: &[u8]) -> Result<PromiseRecord, DecodeError> {
+pub fn decode_peer_watermark(bytes: &[u8]) -> Result<PromiseRecord, DecodeError> {
     // Five varints of 64 bits and a hash.
     codec::decode(bytes, 5 * 10 + HASH_LENGTH)
 }
@@ -426,6 +426,6 @@ pub fn decode_recent_key(bytes: &[u8]) -> Result<Remembered, DecodeError> {
 /// with `before < expires_at <= boundary`. Earlier entries are gone already, and overlapping range tombstones would
 /// cost readers quadratic memory.
 #[must_use]
-pub const fn forgotten_range(before: TimeMs, boundary: TimeMs) -> ([u8; 8], [u8; 8]) {
+pub const fn eviction_range(before: TimeMs, boundary: TimeMs) -> ([u8; 8], [u8; 8]) {
     (before.next().0.to_be_bytes(), boundary.next().0.to_be_bytes())
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
 use crate::evidence::{Guilty, Said};
-use crate::limits::{MAX_CHUNKS, MAX_IMAGE_MANIFEST_BYTES};
+use crate::limits::{MAX_CHUNKS, MAX_SNAPSHOT_MANIFEST_BYTES};
 use crate::membership::Membership;
 use crate::receipt::Signer;
 use crate::voter_set::Voter;
@@ -83,7 +83,7 @@ impl SignedManifest {
     /// # Errors
     /// If the bytes are malformed or too long.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        codec::decode(bytes, MAX_IMAGE_MANIFEST_BYTES)
+        codec::decode(bytes, MAX_SNAPSHOT_MANIFEST_BYTES)
     }
 
     /// Identifies the node to blame if the snapshot is false. Returns `None` if no node in `membership` has the
@@ -95,7 +95,7 @@ impl SignedManifest {
         let Manifest { height, block, .. } = self.manifest;
         self.is_signed().then(|| Guilty {
             slot: node.slot,
-            node: Signer::of(&Voter::of(node)),
+            node: Signer::from_voter(&Voter::from_node(node)),
             key: node.key,
             said: Said::Image { height, block },
         })

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::block::Block;
 use crate::certificate::Certificate;
-use crate::limits::RUN_BYTES;
+use crate::limits::BLOCK_BATCH_BYTES;
 use crate::result::Outcome;
 use crate::store::{BlockDamage, OpenError, Store, StoreError};
 use crate::verify::{self, Finding, Refusal, VerifyError};
@@ -84,7 +84,7 @@ impl Chain {
     /// # Errors
     /// If there is no usable store, or its chain is incomplete.
     pub fn open(dir: &Path) -> Result<Self, ChainError> {
-        let place = verify::find(dir).map_err(|refusal| match refusal {
+        let place = verify::find_database(dir).map_err(|refusal| match refusal {
             Refusal::Error(error) => ChainError::Place(error),
             Refusal::Damage(finding) => ChainError::Damaged(finding),
         })?;
@@ -127,7 +127,7 @@ impl Chain {
     pub fn blocks(&self) -> Blocks<'_> {
         Blocks {
             chain: self,
-            run: VecDeque::new(),
+            buffered: VecDeque::new(),
             next: Some(Height::ZERO),
         }
     }
@@ -146,23 +146,23 @@ impl Chain {
 pub struct Blocks<'s> {
     chain: &'s Chain,
     /// The blocks that have been read but not yet yielded.
-    run: VecDeque<Block>,
+    buffered: VecDeque<Block>,
     /// The next height to read, or `None` at the end.
     next: Option<Height>,
 }
 
 impl Blocks<'_> {
     /// Reads a batch of blocks starting at `first`.
-    fn read(&mut self, first: Height) -> Result<(), StoreError> {
+    fn read_batch(&mut self, first: Height) -> Result<(), StoreError> {
         let last = self.chain.last.height;
-        let (_, blocks) = self.chain.store.blocks(first, last, RUN_BYTES)?;
+        let (_, blocks) = self.chain.store.blocks(first, last, BLOCK_BATCH_BYTES)?;
         let read = blocks.last().map(|block| block.header().height);
         let read = read.ok_or(StoreError::DamagedBlock {
             height: first,
             damage: BlockDamage::NoHeader,
         })?;
         self.next = (read < last).then_some(read.next());
-        self.run = blocks.into();
+        self.buffered = blocks.into();
         Ok(())
     }
 }
@@ -171,13 +171,13 @@ impl<'s> Iterator for Blocks<'s> {
     type Item = Result<(Block, Option<&'s Certificate>), StoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let Some(first) = self.next.filter(|_| self.run.is_empty())
-            && let Err(error) = self.read(first)
+        if let Some(first) = self.next.filter(|_| self.buffered.is_empty())
+            && let Err(error) = self.read_batch(first)
         {
             self.next = None;
             return Some(Err(error));
         }
-        let block = self.run.pop_front()?;
+        let block = self.buffered.pop_front()?;
         let newest = self.chain.certificate.as_ref();
         let certificate = newest.filter(|newest| newest.height == block.header().height);
         Some(Ok((block, certificate)))

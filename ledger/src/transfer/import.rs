@@ -51,7 +51,7 @@ pub fn read<T>(
         Err(finding) => return Ok(Err(finding)),
     };
     let made = reader(&mut blocks);
-    blocks.end(made).map(Ok)
+    blocks.finish(made).map(Ok)
 }
 
 /// Verifies an export like [`verify()`], and builds a backup from it in the empty directory `dir`.
@@ -75,15 +75,15 @@ pub fn import(
     let made = dir.join("made");
     let into = (made.as_path(), Incarnation::default());
     let report = verify::import(&mut blocks, genesis, into, options, progress)?;
-    let report = blocks.end(report)?;
+    let report = blocks.finish(report)?;
     if report.ok() {
-        keep(&made, dir, progress).map_err(VerifyError::Backup)?;
+        write_backup(&made, dir, progress).map_err(VerifyError::Backup)?;
     }
     Ok(report)
 }
 
 /// Turns the store in `made` into the backup in `dir`. A checkpoint is used to leave out RocksDB's working files.
-fn keep(made: &Path, dir: &Path, progress: &mut dyn FnMut(Progress)) -> Result<(), BackupError> {
+fn write_backup(made: &Path, dir: &Path, progress: &mut dyn FnMut(Progress)) -> Result<(), BackupError> {
     let store = Store::open(made)?;
     store.checkpoint(&dir.join(STORE_DIR)).map_err(OpenError::from)?;
     drop(store);
@@ -106,7 +106,7 @@ struct Blocks<R> {
     length: u64,
     count: u64,
     /// An I/O error of the input. It is reported as an error, not as a finding about the export.
-    failed: Option<ExportError>,
+    input_error: Option<ExportError>,
 }
 
 impl<R: Read> Blocks<R> {
@@ -115,7 +115,7 @@ impl<R: Read> Blocks<R> {
         let mut reader = Reader::begin(input).map_err(VerifyError::Export)?;
         let first = reader.next();
         if let Some(Ok(first)) = &first
-            && let Some(finding) = verify::not_of(first.clone().into(), genesis)
+            && let Some(finding) = verify::check_genesis_network(first.clone().into(), genesis)
         {
             return Ok(Err(finding));
         }
@@ -124,13 +124,14 @@ impl<R: Read> Blocks<R> {
             first,
             length,
             count: 0,
-            failed: None,
+            input_error: None,
         }))
     }
 
     /// Returns `made`, unless the input failed with an I/O error.
-    fn end<T>(self, made: T) -> Result<T, VerifyError> {
-        self.failed.map_or(Ok(made), |error| Err(VerifyError::Export(error)))
+    fn finish<T>(self, made: T) -> Result<T, VerifyError> {
+        self.input_error
+            .map_or(Ok(made), |error| Err(VerifyError::Export(error)))
     }
 }
 
@@ -154,7 +155,7 @@ impl<R: Read> Source for Blocks<R> {
             detail: error.to_string(),
         };
         if matches!(error, ExportError::Input(_)) {
-            self.failed = Some(error);
+            self.input_error = Some(error);
         }
         Err(finding)
     }

@@ -20,9 +20,9 @@ use crate::membership::Membership;
 use crate::rules::{Ancestors, ChainTip};
 
 /// The bytes reserved for each header in the file. The longest header has 318.
-const SLOT: u16 = 320;
+const HEADER_SLOT_BYTES: u16 = 320;
 /// The minimum number of headers kept in memory. Most certificates refer to one of them.
-const RECENT: u16 = 1024;
+const MIN_CACHED_HEADERS: u16 = 1024;
 
 /// The validated chain up to the tip.
 pub(super) struct Trail {
@@ -39,7 +39,7 @@ pub(super) struct Trail {
 struct Memberships {
     file: File,
     /// The offset and length of each membership in the file, by height.
-    places: BTreeMap<Height, (u64, usize)>,
+    offsets: BTreeMap<Height, (u64, usize)>,
     end: u64,
     /// The last membership used. Consecutive certificates usually share one.
     last: RefCell<(Height, Arc<Membership>)>,
@@ -75,16 +75,19 @@ impl Trail {
             self.memberships.push(tip.id().height, tip.membership())?;
         }
         self.recent.push_back((tip.id().hash, tip.header().clone()));
-        let keep = usize::from(RECENT);
+        let keep = usize::from(MIN_CACHED_HEADERS);
         if self.recent.len() < keep.saturating_mul(2) {
             return Ok(());
         }
-        let mut slots = vec![0; keep.saturating_mul(usize::from(SLOT))];
-        for (slot, (_, header)) in slots.chunks_mut(usize::from(SLOT)).zip(self.recent.drain(..keep)) {
+        let mut slots = vec![0; keep.saturating_mul(usize::from(HEADER_SLOT_BYTES))];
+        for (slot, (_, header)) in slots
+            .chunks_mut(usize::from(HEADER_SLOT_BYTES))
+            .zip(self.recent.drain(..keep))
+        {
             postcard::to_slice(&header, slot).map_err(io::Error::other)?;
         }
-        self.file.write_all_at(&slots, place(self.first))?;
-        self.first = self.first.plus(u64::from(RECENT));
+        self.file.write_all_at(&slots, header_offset(self.first))?;
+        self.first = self.first.plus(u64::from(MIN_CACHED_HEADERS));
         Ok(())
     }
 }
@@ -93,7 +96,7 @@ impl Memberships {
     fn new(scratch: &Path, genesis: &Arc<Membership>) -> io::Result<Self> {
         Ok(Self {
             file: tempfile::tempfile_in(scratch)?,
-            places: BTreeMap::new(),
+            offsets: BTreeMap::new(),
             end: 0,
             last: RefCell::new((Height::ZERO, Arc::clone(genesis))),
             failure: RefCell::new(None),
@@ -103,7 +106,7 @@ impl Memberships {
     fn push(&mut self, height: Height, membership: &Arc<Membership>) -> io::Result<()> {
         let bytes = codec::encode(membership.as_ref());
         self.file.write_all_at(&bytes, self.end)?;
-        self.places.insert(height, (self.end, bytes.len()));
+        self.offsets.insert(height, (self.end, bytes.len()));
         self.end = self
             .end
             .saturating_add(u64::try_from(bytes.len()).map_err(io::Error::other)?);
@@ -114,7 +117,7 @@ impl Memberships {
     fn get(&self, height: Height) -> Option<Arc<Membership>> {
         let mut last = self.last.borrow_mut();
         if last.0 != height {
-            let (at, length) = *self.places.get(&height)?;
+            let (at, length) = *self.offsets.get(&height)?;
             let mut bytes = vec![0; length];
             read(&self.file, &mut bytes, at, &self.failure)?;
             *last = (height, Arc::new(codec::decode(&bytes, length).ok()?));
@@ -128,8 +131,8 @@ fn read(file: &File, bytes: &mut [u8], at: u64, failure: &Failure) -> Option<()>
     read.map_err(|error| failure.replace(Some(error))).ok()
 }
 
-fn place(height: Height) -> u64 {
-    height.get().saturating_mul(u64::from(SLOT))
+fn header_offset(height: Height) -> u64 {
+    height.get().saturating_mul(u64::from(HEADER_SLOT_BYTES))
 }
 
 impl Ancestors for Trail {
@@ -138,8 +141,8 @@ impl Ancestors for Trail {
             let at = usize::try_from(height.since(self.first)).ok()?;
             return self.recent.get(at).cloned();
         }
-        let mut slot = vec![0; usize::from(SLOT)];
-        read(&self.file, &mut slot, place(height), &self.failure)?;
+        let mut slot = vec![0; usize::from(HEADER_SLOT_BYTES)];
+        read(&self.file, &mut slot, header_offset(height), &self.failure)?;
         let (header, _) = postcard::take_from_bytes::<Header>(&slot).ok()?;
         Some((header.hash(), header))
     }

@@ -25,7 +25,10 @@ pub fn run_backup(
     let manifest = match Manifest::read(dir) {
         Ok(manifest) => manifest,
         Err(error @ (BackupError::NoManifest { .. } | BackupError::Manifest { .. })) => {
-            return Ok(Report::refused(options.level, vec![of_manifest(error.to_string())]));
+            return Ok(Report::refused(
+                options.level,
+                vec![manifest_finding(error.to_string())],
+            ));
         }
         Err(error) => return Err(VerifyError::Backup(error)),
     };
@@ -39,14 +42,16 @@ pub fn run_backup(
     let faults = faults.map_err(VerifyError::Backup)?;
     if !faults.is_empty() {
         let findings = faults.into_iter().take(options.max_findings);
-        let findings = findings.map(|(name, fault)| of_file(name, fault)).collect();
+        let findings = findings.map(|(name, fault)| file_finding(name, fault)).collect();
         return Ok(Report::refused(options.level, findings));
     }
     let data = dir.join(STORE_DIR);
     let mut report = run(&data, genesis, options, progress)?;
-    match backup::standing(&data) {
+    match backup::read_store_summary(&data) {
         Ok(found) => {
-            let differs = differences(&manifest.standing, &found).into_iter().map(of_manifest);
+            let differs = differences(&manifest.standing, &found)
+                .into_iter()
+                .map(manifest_finding);
             report.findings.extend(differs);
         }
         // `run` has already reported a store that does not open.
@@ -56,11 +61,11 @@ pub fn run_backup(
     Ok(report)
 }
 
-fn of_manifest(detail: String) -> Finding {
+fn manifest_finding(detail: String) -> Finding {
     Kind::WrongManifest.at(Place::File(MANIFEST_FILE.to_owned()), detail)
 }
 
-fn of_file(name: String, fault: FileFault) -> Finding {
+fn file_finding(name: String, fault: FileFault) -> Finding {
     let kind = match fault {
         FileFault::Missing => Kind::MissingFile,
         FileFault::Unknown => Kind::ExtraFile,

@@ -10,7 +10,7 @@ use super::raw_store::{Copy, Cursor, Flaw};
 use super::records;
 use super::report::{Finding, Kind, Level};
 use super::side_data::{executed_height, last_height};
-use super::source::{Packed, RawBlock, Source, record_is_of_transactions};
+use super::source::{Packed, RawBlock, Source, is_transaction_record};
 use crate::block::Block;
 use crate::certificate::Certificate;
 use crate::store::schema::{Family, height_key, meta};
@@ -45,7 +45,7 @@ impl<'c> Blocks<'c> {
     }
 
     /// Returns a finding if there are headers or bodies above the missing block `end`.
-    fn later(&self, end: Height) -> Option<Finding> {
+    fn check_no_later_blocks(&self, end: Height) -> Option<Finding> {
         for (cursor, what) in [(Some(&self.headers), "headers"), (self.bodies.as_ref(), "bodies")] {
             match cursor.map_or(Ok(None), Cursor::item) {
                 Ok(None) => {}
@@ -53,7 +53,7 @@ impl<'c> Blocks<'c> {
                     let detail = format!("it is missing, but there are {what} of later blocks");
                     return Some(Kind::Truncated.at_height(end, detail));
                 }
-                Err(flaw) => return Some(flawed(flaw, end, Family::Headers)),
+                Err(flaw) => return Some(read_finding(flaw, end, Family::Headers)),
             }
         }
         None
@@ -68,7 +68,7 @@ impl Source for Blocks<'_> {
 
     fn read_packed(&mut self, height: Height) -> Result<Option<Packed>, Finding> {
         let key = height_key(height);
-        let flawed = |family| move |flaw| flawed(flaw, height, family);
+        let flawed = |family| move |flaw| read_finding(flaw, height, family);
         let header = self.headers.take(&key).map_err(flawed(Family::Headers))?;
         let body = self.bodies.as_mut().map(|bodies| bodies.take(&key)).transpose();
         let mut body = body.map_err(flawed(Family::Bodies))?.flatten();
@@ -82,7 +82,7 @@ impl Source for Blocks<'_> {
         let mut needs_body = true;
         if let Some(certificates) = &mut self.certificates {
             certificate = certificates.take(&key).ok().flatten();
-            needs_body = !record_is_of_transactions(&header);
+            needs_body = !is_transaction_record(&header);
             if needs_body {
                 let found = self.copy.get(Family::Bodies, &key);
                 body = found.map_err(flawed(Family::Bodies))?;
@@ -109,11 +109,11 @@ impl Source for Blocks<'_> {
 
     fn beyond(&mut self, end: Height) -> Vec<Finding> {
         let mut findings = Vec::new();
-        if let Some(text) = self.copy.damage_of_log() {
+        if let Some(text) = self.copy.wal_corruption() {
             let detail = format!("the copy ends before this block, and the database is damaged: {text}");
             findings.push(Kind::DamagedDatabase.at_height(end, detail));
         }
-        findings.extend(self.later(end));
+        findings.extend(self.check_no_later_blocks(end));
         let hint = records::height_in_meta(self.copy, meta::COMMIT).unwrap_or_default();
         let executed = executed_height(self.copy).unwrap_or_default();
         let claims = [
@@ -130,7 +130,7 @@ impl Source for Blocks<'_> {
     }
 }
 
-fn flawed(flaw: Flaw, height: Height, family: Family) -> Finding {
+fn read_finding(flaw: Flaw, height: Height, family: Family) -> Finding {
     match flaw {
         Flaw::Damage(text) => {
             let detail = format!("it cannot be read from {}: {text}", family.name());

@@ -10,7 +10,7 @@ use quipu_crypto::id::Height;
 use super::blocks::Blocks;
 use super::partial::Absent;
 use super::raw_store::{Copy, Flaw};
-use super::records::scratch;
+use super::records::scratch_store_error;
 use super::replay::Replay;
 use super::report::{Level, Progress, Step, VerifyError};
 use super::source::{Read, Source};
@@ -19,9 +19,14 @@ use crate::store::{Counts, Known};
 
 /// Whether the copy's records in `family` match the `expected` checksum. `replay` reads the records that the replay
 /// kept.
-pub(super) fn agrees(copy: &Copy, replay: Known<'_>, expected: &Counts, family: Family) -> Result<bool, VerifyError> {
-    let mut found = expected.anew();
-    if count(copy, family, &mut found).is_err() {
+pub(super) fn checksum_matches(
+    copy: &Copy,
+    replay: Known<'_>,
+    expected: &Counts,
+    family: Family,
+) -> Result<bool, VerifyError> {
+    let mut found = expected.empty_with_same_key();
+    if add_to_checksum(copy, family, &mut found).is_err() {
         return Ok(false);
     }
     let mut expected = expected.clone();
@@ -29,8 +34,8 @@ pub(super) fn agrees(copy: &Copy, replay: Known<'_>, expected: &Counts, family: 
         // The replay stored the positions of expired transactions instead of checksumming them. Each belongs in the
         // index unless the id occurred earlier, which only the full index can tell. It is safe to follow the copy here:
         // if it has the wrong one of the two positions, or both, the checksums differ.
-        for record in replay.records(family).map_err(|error| scratch(&error))? {
-            let (id, position) = record.map_err(|error| scratch(&error))?;
+        for record in replay.records(family).map_err(|error| scratch_store_error(&error))? {
+            let (id, position) = record.map_err(|error| scratch_store_error(&error))?;
             match copy.get(family, &id) {
                 Ok(Some(found)) if found == position.as_ref() => expected.add(family, &id, &position),
                 Ok(Some(_)) => {}
@@ -38,10 +43,10 @@ pub(super) fn agrees(copy: &Copy, replay: Known<'_>, expected: &Counts, family: 
             }
         }
     }
-    Ok(found.of(family) == expected.of(family))
+    Ok(found.checksum(family) == expected.checksum(family))
 }
 
-fn count(copy: &Copy, family: Family, found: &mut Counts) -> Result<(), Flaw> {
+fn add_to_checksum(copy: &Copy, family: Family, found: &mut Counts) -> Result<(), Flaw> {
     let mut records = copy.cursor(family)?;
     while let Some((key, value)) = records.item()? {
         found.add(family, key, value);
@@ -51,7 +56,7 @@ fn count(copy: &Copy, family: Family, found: &mut Counts) -> Result<(), Flaw> {
 }
 
 /// Replays the copy's already validated blocks up to `last` into `dir`, storing every record.
-pub(super) fn store_all(
+pub(super) fn replay_storing_all(
     copy: &Copy,
     dir: &Path,
     last: Height,
@@ -61,13 +66,13 @@ pub(super) fn store_all(
     let mut blocks = Blocks::new(copy, Level::Replay, whole).map_err(|flaw| VerifyError::Changed(flaw.to_string()))?;
     let mut next = |height| match blocks
         .read(height)
-        .and_then(|raw| raw.map(|raw| raw.open(height)).transpose())
+        .and_then(|raw| raw.map(|raw| raw.decode_at(height)).transpose())
     {
         Ok(Some(Read::Whole(block))) => Ok(block),
         Ok(_) => Err(VerifyError::Changed(format!("block {height} is missing"))),
         Err(finding) => Err(VerifyError::Changed(finding.to_string())),
     };
-    let mut replay = Replay::whole(dir, &next(Height::ZERO)?)?;
+    let mut replay = Replay::storing_all(dir, &next(Height::ZERO)?)?;
     for height in (1..=last.get()).map(Height) {
         replay.execute(&[next(height)?], &[])?;
         progress(Progress {

@@ -15,16 +15,16 @@ use super::raw_store::{Copy, Refusal};
 use super::report::{Finding, Kind, Level, Place, Progress, Report, VerifyError, VerifyOptions};
 use super::scratch::Scratch;
 use super::source::{RawBlock, Read, Source};
-use super::{find, no_scratch, run_source};
+use super::{find_database, run_source, scratch_io_error};
 use crate::block::{Block, Header, Kind as BlockKind};
 use crate::evidence::{Evidence, Guilty, Lie, SignedHeader};
 use crate::store::Store;
 
 /// The maximum number of terms examined on each side of a fork. Any equivocation is in the first term that both share.
-const MOST_TERMS: usize = 256;
+const MAX_COMPARED_TERMS: usize = 256;
 /// Certificates are no longer compared after this many suspected equivocations, because a forged chain could have any
 /// number of false ones.
-const MOST_LIES: usize = 256;
+const MAX_SUSPECTED_EQUIVOCATIONS: usize = 256;
 
 /// The result of comparing two chains.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ pub fn compare(
         lies: Vec::new(),
     };
     let report = run_source(&mut pair, genesis, options, progress)?;
-    Ok((report, pair.end()))
+    Ok((report, pair.into_comparison()))
 }
 
 /// Builds evidence of `lie` that can be checked with the genesis alone, and verifies it. If the node's key is not in
@@ -111,7 +111,7 @@ pub fn prove(lie: &Lie, genesis: &Block, dir: Option<&Path>) -> Option<(Evidence
         return Some((evidence, guilty));
     }
     let scratch = Scratch::open(None).ok()?;
-    let dir = find(dir?).ok()?;
+    let dir = find_database(dir?).ok()?;
     let store = Store::open_read_only(&dir, scratch.path()).ok()?;
     store.evidence(evidence.lie).ok()?
 }
@@ -129,7 +129,7 @@ impl Chain {
     /// # Errors
     /// If there is no copy, or the system cannot read it.
     pub fn open(dir: &Path) -> Result<Result<Self, Finding>, VerifyError> {
-        let scratch = Scratch::open(None).map_err(no_scratch)?;
+        let scratch = Scratch::open(None).map_err(scratch_io_error)?;
         match Copy::open(dir, scratch.path()) {
             Ok(copy) => Ok(Ok(Self {
                 copy,
@@ -154,7 +154,7 @@ impl Chain {
     /// # Errors
     /// A finding, if the copy's column families cannot be read.
     pub fn blocks(&self, level: Level) -> Result<impl Source + '_, Finding> {
-        let absent = Absent::of(&self.copy);
+        let absent = Absent::read(&self.copy);
         Blocks::new(&self.copy, level, absent).map_err(|flaw| Kind::DamagedDatabase.at(Place::Copy, flaw.to_string()))
     }
 }
@@ -187,7 +187,7 @@ struct Side {
 impl Source for Pair<'_> {
     fn read(&mut self, height: Height) -> Result<Option<RawBlock>, Finding> {
         let theirs = self.theirs.read(height);
-        self.look(height, theirs.as_ref().ok().and_then(Option::as_ref));
+        self.compare_at(height, theirs.as_ref().ok().and_then(Option::as_ref));
         theirs
     }
 
@@ -205,7 +205,7 @@ impl Source for Pair<'_> {
 }
 
 impl Pair<'_> {
-    fn look(&mut self, height: Height, theirs: Option<&RawBlock>) {
+    fn compare_at(&mut self, height: Height, theirs: Option<&RawBlock>) {
         let ours = if self.ended {
             None
         } else {
@@ -217,35 +217,35 @@ impl Pair<'_> {
             (Some(one), Some(other)) if self.sides.is_none() && one.header == other.header => {
                 self.common = ours.map(|ours| (height, ours.header));
             }
-            (one, other) => self.differ(height, [one.as_ref(), other]),
+            (one, other) => self.record_divergence(height, [one.as_ref(), other]),
         }
     }
 
-    fn differ(&mut self, height: Height, blocks: [Option<&RawBlock>; 2]) {
+    fn record_divergence(&mut self, height: Height, blocks: [Option<&RawBlock>; 2]) {
         let below = self.common.as_ref().and_then(|(height, header)| {
             let header = header.clone();
             let block = RawBlock {
                 header,
                 ..RawBlock::default()
             };
-            Some(id(block.open(*height).ok()?.header()))
+            Some(id(block.decode_at(*height).ok()?.header()))
         });
         let sides = self.sides.get_or_insert_with(|| [below; 2].map(Side::above));
         // Once `ours` has ended, there is nothing to compare beyond each branch's first block.
         for (side, block) in sides.iter_mut().zip(blocks) {
             if let Some(block) = block.filter(|_| side.first.is_none() || !self.ended) {
-                side.take(height, block);
+                side.add_block(height, block);
             }
         }
         let [ours, theirs] = blocks.map(|block| block.and_then(|block| block.certificate.as_ref()));
         if let (Some(ours), Some(theirs)) = (ours, theirs)
-            && self.lies.len() < MOST_LIES
+            && self.lies.len() < MAX_SUSPECTED_EQUIVOCATIONS
         {
             self.lies.extend(Lie::in_certificates(self.network, ours, theirs));
         }
     }
 
-    fn end(self) -> Comparison {
+    fn into_comparison(self) -> Comparison {
         let [ours, theirs] = self.sides.unwrap_or_default();
         let signed = |side: &Side| {
             let (header, signature) = side.first.clone()?;
@@ -283,7 +283,7 @@ impl Side {
         }
     }
 
-    fn take(&mut self, height: Height, raw: &RawBlock) {
+    fn add_block(&mut self, height: Height, raw: &RawBlock) {
         let body = if raw.is_of_transactions() {
             None
         } else {
@@ -297,13 +297,13 @@ impl Side {
         };
         let signature = raw.signature;
         // Verification of the chain reports an undecodable block.
-        let Ok(read) = raw.open(height) else { return };
+        let Ok(read) = raw.decode_at(height) else { return };
         let header = read.header().clone();
         let below = std::mem::replace(&mut self.last, id(&header));
         self.first.get_or_insert((header, signature));
         if let Read::Whole(block) = read
             && block.header().kind == BlockKind::Opening
-            && self.openings.len() < MOST_TERMS
+            && self.openings.len() < MAX_COMPARED_TERMS
         {
             self.openings.insert(block.header().term, (block, below));
         }

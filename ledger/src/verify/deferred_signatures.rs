@@ -19,15 +19,15 @@ use crate::membership::Membership;
 use crate::rules::{Fault, ProposerClaims};
 
 /// The number of signatures verified in one batch.
-const PIECE: usize = 512;
+const BATCH_SIZE: usize = 512;
 /// The maximum number of deferred batches: 32,768 signatures, or 5 MiB.
-const MOST: usize = 64;
+const MAX_BATCHES: usize = 64;
 
 /// Proposer signatures that have not been checked yet.
 #[derive(Default)]
 pub(super) struct Claims {
     /// The batches in order, each with the height of its last header.
-    pieces: VecDeque<(Height, ProposerClaims)>,
+    batches: VecDeque<(Height, ProposerClaims)>,
     /// The newest certificate seen, with the header and membership needed to verify it.
     newest: Option<(Certificate, Header, Arc<Membership>)>,
 }
@@ -41,10 +41,10 @@ impl Claims {
         hash: Hash,
         signature: Option<Signature>,
     ) -> Result<(), Fault> {
-        if self.pieces.back().is_none_or(|(_, piece)| piece.len() >= PIECE) {
-            self.pieces.push_back((header.height, ProposerClaims::default()));
+        if self.batches.back().is_none_or(|(_, piece)| piece.len() >= BATCH_SIZE) {
+            self.batches.push_back((header.height, ProposerClaims::default()));
         }
-        if let Some((last, piece)) = self.pieces.back_mut() {
+        if let Some((last, piece)) = self.batches.back_mut() {
             piece.push(membership, header, hash, signature)?;
             *last = header.height;
         }
@@ -52,26 +52,26 @@ impl Claims {
     }
 
     /// Records an unverified certificate of the block with this header.
-    pub(super) fn certified_by(&mut self, certificate: Certificate, header: &Header, membership: &Arc<Membership>) {
+    pub(super) fn set_certificate(&mut self, certificate: Certificate, header: &Header, membership: &Arc<Membership>) {
         self.newest = Some((certificate, header.clone(), Arc::clone(membership)));
     }
 
     /// Whether no signatures are deferred.
-    pub(super) fn are_none(&self) -> bool {
-        self.pieces.is_empty()
+    pub(super) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
     }
 
     /// Whether the limit is reached, so that [`Self::verify`] must be called.
-    pub(super) fn are_many(&self) -> bool {
-        self.pieces.len() >= MOST
+    pub(super) fn is_full(&self) -> bool {
+        self.batches.len() >= MAX_BATCHES
     }
 
     /// Verifies the newest certificate, then the signatures that it does not cover. Returns the certified height and
     /// any findings.
-    pub(super) fn settle(&mut self, threads: &Threads) -> (Option<Height>, Vec<Finding>) {
+    pub(super) fn verify(&mut self, threads: &Threads) -> (Option<Height>, Vec<Finding>) {
         let mut findings = Vec::new();
         let certified = self.newest.take().and_then(|(certificate, header, membership)| {
-            match certificate::judge(&certificate, &header, &membership) {
+            match certificate::verify(&certificate, &header, &membership) {
                 Ok(()) => Some(header.height),
                 Err(fault) => {
                     findings.push(Kind::WrongCertificate.at_height(header.height, format!("its certificate: {fault}")));
@@ -79,15 +79,15 @@ impl Claims {
                 }
             }
         });
-        while self.pieces.front().is_some_and(|(last, _)| Some(*last) <= certified) {
-            self.pieces.pop_front();
+        while self.batches.front().is_some_and(|(last, _)| Some(*last) <= certified) {
+            self.batches.pop_front();
         }
-        if let (Some((_, piece)), Some(certified)) = (self.pieces.front_mut(), certified) {
-            piece.forget(certified);
+        if let (Some((_, piece)), Some(certified)) = (self.batches.front_mut(), certified) {
+            piece.discard_up_to(certified);
         }
-        let checked = threads.each(self.pieces.drain(..).collect(), |(_, piece)| piece.check());
+        let checked = threads.map(self.batches.drain(..).collect(), |(_, piece)| piece.check());
         let wrong = checked.into_iter().find_map(Result::err);
-        findings.extend(wrong.map(|(height, fault)| Finding::broken(height, &fault)));
+        findings.extend(wrong.map(|(height, fault)| Finding::from_rule_violation(height, &fault)));
         (certified, findings)
     }
 }

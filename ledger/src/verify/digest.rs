@@ -15,7 +15,7 @@ use crate::store::schema::{Family, decode_place, decode_state_value};
 
 /// Computes the state digest under the settings in this header and membership. The inner result is a finding if a
 /// record is invalid. `records` must read a column family in key order.
-pub(super) fn of<E, R: Iterator<Item = Result<Record, E>>>(
+pub(super) fn compute<E, R: Iterator<Item = Result<Record, E>>>(
     (header, membership): (&Header, &Membership),
     records: impl Fn(Family) -> Result<R, E>,
 ) -> Result<Result<Hash, Finding>, E> {
@@ -37,7 +37,7 @@ pub(super) fn of<E, R: Iterator<Item = Result<Record, E>>>(
             let place = places.next().transpose()?;
             match place {
                 Some((found, _)) if found < bytes => return changed(Family::Places, &found, STRAY),
-                Some((found, place)) if found == bytes && tells_of(&place, &stored) => {}
+                Some((found, place)) if found == bytes && matches_value(&place, &stored) => {}
                 _ => return changed(Family::State, &bytes, "does not match its entry in the state journal"),
             }
         }
@@ -51,7 +51,7 @@ pub(super) fn of<E, R: Iterator<Item = Result<Record, E>>>(
 
 const STRAY: &str = "has an entry in the state journal, and no value in the state";
 
-fn tells_of(place: &[u8], stored: &StoredValue) -> bool {
+fn matches_value(place: &[u8], stored: &StoredValue) -> bool {
     let told = (stored.version, Some(value_hash(&stored.value)));
     decode_place(place).is_ok_and(|place| (place.link.version, place.link.value) == told)
 }

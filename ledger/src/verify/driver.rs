@@ -18,13 +18,13 @@ use super::scratch::Checked;
 use super::snapshot::Suspect;
 use super::source::{Read, Source};
 use super::threads::Threads;
-use super::{no_scratch, partial, stranger};
+use super::{network_mismatch, partial, scratch_io_error};
 use crate::block::Kind as BlockKind;
 use crate::certificate::{self, Certificate};
 use crate::rules::{Ancestors, ChainTip};
 
 /// Progress is saved after this many jobs, which is a few seconds of work.
-const NOTED_EVERY: u32 = 64;
+const SAVE_INTERVAL_JOBS: u32 = 64;
 
 /// The state of one verification run.
 pub(super) struct Audit<'a> {
@@ -36,25 +36,25 @@ pub(super) struct Audit<'a> {
     pub(super) progress: &'a mut dyn FnMut(Progress),
     /// The last block that passed validation.
     pub(super) tip: ChainTip,
-    pub(super) trail: Trail,
+    pub(super) ancestors: Trail,
     pub(super) batch: Batch,
-    pub(super) claims: Claims,
+    pub(super) deferred_signatures: Claims,
     /// `None` if transactions are not executed.
     pub(super) replay: Option<Replay>,
     /// The block up to which an earlier run has verified the chain, or block 0.
     pub(super) checked: Checked,
     /// The number of finished jobs.
     pub(super) jobs: u32,
-    pub(super) chain: Findings,
-    pub(super) records: Findings,
+    pub(super) chain_findings: Findings,
+    pub(super) record_findings: Findings,
     pub(super) report: Report,
     /// The copy's executed height, at which its records are compared with the replay. `None` if the copy never executed
     /// anything, or crashed before its first flush.
     pub(super) stored_at: Option<Height>,
     /// The last block whose body is absent and might hold election votes. Only a certificate can vouch for it.
-    pub(super) bare: Option<Height>,
+    pub(super) last_without_body: Option<Height>,
     /// The signed snapshot to check against the replay, if any.
-    pub(super) image: Option<Suspect>,
+    pub(super) snapshot_check: Option<Suspect>,
 }
 
 impl<'a> Audit<'a> {
@@ -71,61 +71,61 @@ impl<'a> Audit<'a> {
             copy: None,
             progress,
             tip,
-            trail,
+            ancestors: trail,
             batch: Batch::default(),
-            claims: Claims::default(),
+            deferred_signatures: Claims::default(),
             replay: None,
             checked: Checked::default(),
             jobs: 0,
-            chain: Findings::new(options.max_findings),
-            records: Findings::new(options.max_findings),
+            chain_findings: Findings::new(options.max_findings),
+            record_findings: Findings::new(options.max_findings),
             report: Report::empty(options.level),
             stored_at: None,
-            bare: None,
-            image: None,
+            last_without_body: None,
+            snapshot_check: None,
             options,
         })
     }
 
     /// Verifies the blocks from block 0 to the last one, or to the first invalid one.
-    pub(super) fn blocks(&mut self) -> Result<(), VerifyError> {
+    pub(super) fn verify_blocks(&mut self) -> Result<(), VerifyError> {
         self.resume()?;
-        if !self.block_0()? {
+        if !self.check_genesis()? {
             return Ok(());
         }
         let mut flow = Flow::new(self.options.level, self.checked.height, self.threads.clone());
         while let Some(job) = flow.next(self.source, &self.tip)? {
             for opened in job.opened {
                 if let Err(finding) = self.accept(opened)? {
-                    self.flush()?;
-                    self.settle();
+                    self.execute_batch()?;
+                    self.check_deferred_signatures();
                     self.end_at(finding);
                     return Ok(());
                 }
                 if self.tip.id().height == self.checked.height && self.tip.id().hash != self.checked.hash {
-                    return Err(self.other_scratch());
+                    return Err(self.scratch_mismatch_error());
                 }
-                self.look_at_image()?;
+                self.check_snapshot()?;
                 if Some(self.tip.id().height) == self.stored_at {
-                    self.flush()?;
-                    self.compare()?;
+                    self.execute_batch()?;
+                    self.compare_records()?;
                 }
             }
-            self.flush()?;
-            if self.claims.are_many() && !self.settle() {
+            self.execute_batch()?;
+            if self.deferred_signatures.is_full() && !self.check_deferred_signatures() {
                 return Ok(());
             }
-            self.note(false)?;
+            self.save_progress(false)?;
         }
-        if !self.settle() {
+        if !self.check_deferred_signatures() {
             return Ok(());
         }
         match flow.end() {
             (_, Some(flaw)) => self.end_at(flaw),
-            _ if self.tip.id().height < self.checked.height => return Err(self.other_scratch()),
-            (end, None) => self.end(end),
+            _ if self.tip.id().height < self.checked.height => return Err(self.scratch_mismatch_error()),
+            (end, None) => self.check_end(end),
         }
-        self.note(true)
+        self.save_progress(true)
     }
 
     /// Loads the progress that an earlier run has saved in the scratch directory.
@@ -141,15 +141,15 @@ impl<'a> Audit<'a> {
         self.report.resumed = self.checked.height;
         let genesis = self.tip.id().hash;
         if self.checked.height == Height::ZERO && ![Hash::ZERO, genesis].contains(&self.checked.hash) {
-            return Err(self.other_scratch());
+            return Err(self.scratch_mismatch_error());
         }
         Ok(())
     }
 
     /// Counts a finished job, and saves progress if that is due or `at_end` is set.
-    fn note(&mut self, at_end: bool) -> Result<(), VerifyError> {
+    fn save_progress(&mut self, at_end: bool) -> Result<(), VerifyError> {
         self.jobs = self.jobs.saturating_add(1);
-        let due = at_end || self.jobs.is_power_of_two() || self.jobs.is_multiple_of(NOTED_EVERY);
+        let due = at_end || self.jobs.is_power_of_two() || self.jobs.is_multiple_of(SAVE_INTERVAL_JOBS);
         let beyond = self.tip.id().height > self.checked.height;
         let Some(scratch) = self.options.scratch.as_deref().filter(|_| due && beyond) else {
             return Ok(());
@@ -157,15 +157,15 @@ impl<'a> Audit<'a> {
         if let Some(replay) = &mut self.replay {
             return replay.flush();
         }
-        if self.options.level == Level::Replay || !self.claims.are_none() {
+        if self.options.level == Level::Replay || !self.deferred_signatures.is_empty() {
             return Ok(());
         }
         let BlockId { height, hash, .. } = self.tip.id();
         let checked = Checked { height, hash };
-        checked.write(scratch, self.options.level).map_err(no_scratch)
+        checked.write(scratch, self.options.level).map_err(scratch_io_error)
     }
 
-    fn other_scratch(&self) -> VerifyError {
+    fn scratch_mismatch_error(&self) -> VerifyError {
         VerifyError::OtherScratch {
             dir: self.options.scratch.clone().unwrap_or_default(),
             height: self.checked.height,
@@ -175,7 +175,7 @@ impl<'a> Audit<'a> {
 
     /// Ends the verification because the next block is invalid.
     fn end_at(&mut self, finding: Finding) {
-        self.chain.push(finding);
+        self.chain_findings.push(finding);
         if self.tip.id().height < self.checked.height {
             let text = "signatures below the first finding: they were skipped because an earlier verification had \
                  checked a valid chain up to a later block";
@@ -184,13 +184,13 @@ impl<'a> Audit<'a> {
     }
 
     /// Checks that block 0 is the given genesis block. Returns whether to continue.
-    fn block_0(&mut self) -> Result<bool, VerifyError> {
+    fn check_genesis(&mut self) -> Result<bool, VerifyError> {
         let found = self.source.read(Height::ZERO);
-        let wrong = match found.and_then(|found| found.map(|raw| raw.open(Height::ZERO)).transpose()) {
+        let wrong = match found.and_then(|found| found.map(|raw| raw.decode_at(Height::ZERO)).transpose()) {
             Ok(Some(Read::Header { .. })) | Ok(None) => Some(Kind::Truncated.at_height(Height::ZERO, "it is missing")),
             Ok(Some(Read::Whole(block))) if block.hash() != self.tip.id().hash => {
                 let damaged = || Kind::DamagedBlock.at_height(Height::ZERO, "it does not match the genesis file");
-                Some(stranger(&block, &self.tip).unwrap_or_else(damaged))
+                Some(network_mismatch(&block, &self.tip).unwrap_or_else(damaged))
             }
             Ok(Some(Read::Whole(block))) if block.signature().is_some() => {
                 Some(Kind::DamagedBlock.at_height(Height::ZERO, "it has a signature, but block 0 must not be signed"))
@@ -199,46 +199,46 @@ impl<'a> Audit<'a> {
             Err(finding) => Some(finding),
         };
         if let Some(finding) = wrong {
-            self.chain.push(finding);
+            self.chain_findings.push(finding);
             return Ok(false);
         }
         self.report.tip = self.tip.id().hash;
-        self.expect();
+        self.check_expected_block();
         if self.stored_at == Some(Height::ZERO) {
-            self.compare()?;
+            self.compare_records()?;
         }
         Ok(true)
     }
 
     /// Validates the next block and makes it the tip. The inner result is the finding if it is invalid.
     fn accept(&mut self, opened: Result<Opened, Finding>) -> Result<Result<(), Finding>, VerifyError> {
-        let (certificate, tip) = match opened.and_then(|opened| self.judge(opened)) {
+        let (certificate, tip) = match opened.and_then(|opened| self.validate(opened)) {
             Ok(good) => good,
             Err(finding) => return Ok(Err(finding)),
         };
         self.tip = tip;
-        self.trail.extend(&self.tip).map_err(no_scratch)?;
-        self.expect();
+        self.ancestors.extend(&self.tip).map_err(scratch_io_error)?;
+        self.check_expected_block();
         if let Some(certificate) = certificate {
-            self.beside(certificate);
+            self.on_certificate(certificate);
         }
         let partial = self.options.level == Level::Replay && self.replay.is_none();
         let named = self.copy.filter(|_| partial);
         Ok(named
-            .and_then(|copy| partial::named(copy, self.tip.header()))
+            .and_then(|copy| partial::check_commitment(copy, self.tip.header()))
             .map_or(Ok(()), Err))
     }
 
     /// Checks a block against the chain rules. The pipeline has already checked most signatures.
-    fn judge(&mut self, opened: Opened) -> Result<(Option<Certificate>, ChainTip), Finding> {
+    fn validate(&mut self, opened: Opened) -> Result<(Option<Certificate>, ChainTip), Finding> {
         let height = self.tip.id().height.next();
-        let broken = |fault| Finding::broken(height, &fault);
+        let broken = |fault| Finding::from_rule_violation(height, &fault);
         let signed = opened.signed_under == Some(self.tip.membership_height());
         let tip = match opened.read {
             Read::Whole(block) => {
                 let tip = match signed {
-                    true => self.tip.check_signed(&block, &self.trail),
-                    false => self.tip.check_among(&block, &self.trail),
+                    true => self.tip.check_except_signature(&block, &self.ancestors),
+                    false => self.tip.check_with_ancestors(&block, &self.ancestors),
                 };
                 let tip = tip.map_err(broken)?;
                 if let Some(bad) = opened.bad {
@@ -258,11 +258,11 @@ impl<'a> Audit<'a> {
                 let tip = self.tip.check_header(&header, hash).map_err(broken)?;
                 let opens = header.kind == BlockKind::Opening;
                 if opens || self.options.level != Level::Headers {
-                    self.bare = Some(height);
+                    self.last_without_body = Some(height);
                 }
                 let skips = self.options.level == Level::Headers && height <= self.checked.height;
                 if !signed && !skips {
-                    let claims = &mut self.claims;
+                    let claims = &mut self.deferred_signatures;
                     claims
                         .push(tip.membership(), &header, hash, signature)
                         .map_err(broken)?;
@@ -274,38 +274,40 @@ impl<'a> Audit<'a> {
     }
 
     /// Verifies a certificate of the tip or, at the `headers` level, defers that.
-    fn beside(&mut self, certificate: Certificate) {
+    fn on_certificate(&mut self, certificate: Certificate) {
         let (header, membership) = (self.tip.header(), self.tip.membership());
         if self.options.level == Level::Headers {
-            return self.claims.certified_by(certificate, header, membership);
+            return self
+                .deferred_signatures
+                .set_certificate(certificate, header, membership);
         }
-        match certificate::judge(&certificate, header, membership) {
+        match certificate::verify(&certificate, header, membership) {
             Ok(()) => {
                 self.report.certified = self.report.certified.max(Some(header.height));
                 self.batch.certificates.push(certificate);
             }
             Err(fault) => {
                 let detail = format!("its certificate: {fault}");
-                self.records
+                self.record_findings
                     .push(Kind::WrongCertificate.at_height(header.height, detail));
             }
         }
     }
 
     /// Executes the blocks validated since the last call, and updates the report and the progress.
-    pub(super) fn flush(&mut self) -> Result<(), VerifyError> {
+    pub(super) fn execute_batch(&mut self) -> Result<(), VerifyError> {
         let Batch { blocks, certificates } = std::mem::take(&mut self.batch);
         let partial = self.copy.filter(|_| self.options.level == Level::Replay);
         let wrong: Vec<Finding> = match (&mut self.replay, partial) {
             (Some(replay), _) => replay.execute(&blocks, &certificates)?,
             (None, Some(copy)) => blocks
                 .iter()
-                .filter_map(|block| partial::results(copy, block))
+                .filter_map(|block| partial::check_results(copy, block))
                 .collect(),
             (None, None) => Vec::new(),
         };
-        wrong.into_iter().for_each(|finding| self.chain.push(finding));
-        self.report.count(&blocks);
+        wrong.into_iter().for_each(|finding| self.chain_findings.push(finding));
+        self.report.add_blocks(&blocks);
         (self.report.height, self.report.tip) = (self.tip.id().height, self.tip.id().hash);
         let done = self.report.height.next().get();
         (self.progress)(Progress {
@@ -317,8 +319,8 @@ impl<'a> Audit<'a> {
     }
 
     /// Checks the deferred signatures of headers. Returns whether all proposer signatures were valid.
-    fn settle(&mut self) -> bool {
-        let (certified, findings) = self.claims.settle(&self.threads);
+    fn check_deferred_signatures(&mut self) -> bool {
+        let (certified, findings) = self.deferred_signatures.verify(&self.threads);
         self.report.certified = self.report.certified.max(certified);
         let mut good = true;
         for finding in findings {
@@ -327,50 +329,51 @@ impl<'a> Audit<'a> {
                 .filter(|_| finding.kind != Kind::WrongCertificate.code());
             if let Some(last) = wrong.and_then(Height::previous) {
                 good = false;
-                let hash = self.trail.header(last).map(|(hash, _)| hash);
+                let hash = self.ancestors.header(last).map(|(hash, _)| hash);
                 (self.report.height, self.report.tip) = (last, hash.unwrap_or_default());
             }
-            self.chain.push(finding);
+            self.chain_findings.push(finding);
         }
         good
     }
 
     /// Reports a finding if the tip is at the expected block's height but has another hash.
-    fn expect(&mut self) {
+    fn check_expected_block(&mut self) {
         let tip = self.tip.id();
         let expected = self.options.expect.filter(|expect| expect.0 == tip.height);
         if let Some((height, expected)) = expected.filter(|expect| expect.1 != tip.hash) {
             let detail = format!("block {expected} was expected, the copy has {}", tip.hash);
-            self.chain.push(Kind::UnexpectedBlock.at_height(height, detail));
+            self.chain_findings
+                .push(Kind::UnexpectedBlock.at_height(height, detail));
         }
     }
 
     /// Checks the end of the chain. `height` is one above the tip.
-    fn end(&mut self, height: Height) {
+    fn check_end(&mut self, height: Height) {
         for finding in self.source.beyond(height) {
-            self.chain.push(finding);
+            self.chain_findings.push(finding);
         }
         let tip = self.tip.id().height;
         if let Some((expected, _)) = self.options.expect.filter(|expect| expect.0 > tip) {
             let detail = format!("the copy ends at block {tip}, but block {expected} was expected");
-            self.chain.push(Kind::Cut.at_height(height, detail));
+            self.chain_findings.push(Kind::Cut.at_height(height, detail));
         }
     }
 
     pub(super) fn finish(mut self) -> Result<Report, VerifyError> {
-        self.trail.check().map_err(no_scratch)?;
+        self.ancestors.check().map_err(scratch_io_error)?;
         // Report corruption that was seen when opening the copy, even if no read ran into it.
-        let unsaid = self.chain.is_empty() && self.records.is_empty();
+        let unsaid = self.chain_findings.is_empty() && self.record_findings.is_empty();
         let damage = self.copy.and_then(|copy| copy.damage.as_ref());
         if let Some(text) = damage.filter(|_| unsaid) {
             let detail = format!("the database is damaged: {text}");
-            self.chain.push(Kind::DamagedDatabase.at(Place::Copy, detail));
+            self.chain_findings.push(Kind::DamagedDatabase.at(Place::Copy, detail));
         }
-        self.chain.append(self.records);
+        self.chain_findings.append(self.record_findings);
         self.report
             .unchecked
-            .extend(self.options.level.leaves_open().map(str::to_owned));
-        self.report.findings = self.chain.into_list();
+            .extend(self.options.level.unchecked_note().map(str::to_owned));
+        self.report.findings = self.chain_findings.into_list();
         Ok(self.report)
     }
 }

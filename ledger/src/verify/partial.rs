@@ -31,7 +31,7 @@ pub(super) struct Absent {
 impl Absent {
     /// Reads the copy's gap and pruning markers. They are ignored if no body is actually missing, so that a forged
     /// marker alone cannot prevent a replay.
-    pub(super) fn of(copy: &Copy) -> Self {
+    pub(super) fn read(copy: &Copy) -> Self {
         let gap = copy.get(Family::Meta, meta::GAP).ok().flatten();
         let said = Self {
             gap: gap.and_then(|bytes| codec::decode(&bytes, 128).ok()),
@@ -52,7 +52,7 @@ impl Absent {
     }
 
     /// Whether no bodies are absent.
-    pub(super) fn is_none(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.gap.is_none() && self.pruned == Height::ZERO
     }
 
@@ -63,7 +63,7 @@ impl Absent {
     }
 
     /// Describes, for the report, what cannot be checked without the absent bodies.
-    pub(super) fn words(&self) -> Vec<String> {
+    pub(super) fn unchecked_notes(&self) -> Vec<String> {
         let mut words = Vec::new();
         if let Some(Gap { first, last }) = self.gap {
             words.push(format!(
@@ -87,12 +87,12 @@ impl Absent {
 }
 
 /// Checks that a block's stored outcomes extend the previous height's results chain to the stored value.
-pub(super) fn results(copy: &Copy, block: &Block) -> Option<Finding> {
+pub(super) fn check_results(copy: &Copy, block: &Block) -> Option<Finding> {
     let height = block.header().height;
-    let below = stored(copy, height.previous()?)?;
+    let below = stored_results(copy, height.previous()?)?;
     let wrong = |what: &str| Some(Kind::ChangedRecord.at_height(height, format!("its results record {what}")));
-    let Some(found) = stored(copy, height) else {
-        let executed = height_of(copy);
+    let Some(found) = stored_results(copy, height) else {
+        let executed = stored_executed_height(copy);
         return (height <= executed).then(|| Kind::MissingRecord.at_height(height, "its results record is missing"));
     };
     if found.outcomes.len() != block.transactions().len() {
@@ -111,8 +111,8 @@ pub(super) fn results(copy: &Copy, block: &Block) -> Option<Finding> {
 }
 
 /// Checks a header's execution commitment against the copy's results at that height, if it has any.
-pub(super) fn named(copy: &Copy, header: &Header) -> Option<Finding> {
-    let found = stored(copy, header.executed.height)?;
+pub(super) fn check_commitment(copy: &Copy, header: &Header) -> Option<Finding> {
+    let found = stored_results(copy, header.executed.height)?;
     (found.executed != header.executed).then(|| {
         let detail = format!(
             "its execution commitment for height {} does not match the stored results",
@@ -124,10 +124,15 @@ pub(super) fn named(copy: &Copy, header: &Header) -> Option<Finding> {
 
 /// Checks the state's digest against the stored one and against the headers. Returns a note for the report if no header
 /// commits to it.
-pub(super) fn state(copy: &Copy, chain: &dyn Ancestors, tip: &ChainTip, findings: &mut Findings) -> Option<String> {
+pub(super) fn check_state(
+    copy: &Copy,
+    chain: &dyn Ancestors,
+    tip: &ChainTip,
+    findings: &mut Findings,
+) -> Option<String> {
     let executed: Executed = codec::decode(&copy.get(Family::Meta, meta::EXECUTED).ok()??, 256).ok()?;
     let records = |family| copy.cursor(family).map(Cursor::records);
-    match digest::of((tip.header(), tip.membership()), records) {
+    match digest::compute((tip.header(), tip.membership()), records) {
         Ok(Ok(digest)) if digest == executed.state_digest => {}
         Ok(Ok(_)) => findings.push(Kind::ChangedRecord.at(
             Place::Copy,
@@ -141,7 +146,7 @@ pub(super) fn state(copy: &Copy, chain: &dyn Ancestors, tip: &ChainTip, findings
     let mut height = executed.height.next();
     while let Some((_, header)) = chain.header(height) {
         if header.executed.height == executed.height {
-            return judge(header.executed.state_digest, &executed, findings);
+            return compare_digest(header.executed.state_digest, &executed, findings);
         }
         if header.executed.height > executed.height {
             break;
@@ -160,12 +165,12 @@ pub(super) fn state(copy: &Copy, chain: &dyn Ancestors, tip: &ChainTip, findings
         }
         height = height.previous()?;
     }
-    judge(last.executed.state_digest, &executed, findings)
+    compare_digest(last.executed.state_digest, &executed, findings)
 }
 
 /// Reports header-only blocks up to `bare` that no certificate covers. Without the election votes, a single voter could
 /// have forged them. This is a finding if the network makes certificates, and otherwise a returned note.
-pub(super) fn not_certified(bare: Height, membership: &Membership, findings: &mut Findings) -> Option<String> {
+pub(super) fn report_not_certified(bare: Height, membership: &Membership, findings: &mut Findings) -> Option<String> {
     if membership.parameters.certificates {
         let detail = "its body is missing, and no certificate shows that its header is final";
         findings.push(Kind::NotCertified.at_height(bare, detail));
@@ -177,7 +182,7 @@ pub(super) fn not_certified(bare: Height, membership: &Membership, findings: &mu
     ))
 }
 
-fn judge(named: Hash, executed: &Executed, findings: &mut Findings) -> Option<String> {
+fn compare_digest(named: Hash, executed: &Executed, findings: &mut Findings) -> Option<String> {
     if named != executed.state_digest {
         let detail = "the stored state after this block does not match the digest in the headers";
         findings.push(Kind::WrongExecuted.at_height(executed.height, detail));
@@ -185,12 +190,12 @@ fn judge(named: Hash, executed: &Executed, findings: &mut Findings) -> Option<St
     None
 }
 
-fn stored(copy: &Copy, height: Height) -> Option<ResultsRecord> {
+fn stored_results(copy: &Copy, height: Height) -> Option<ResultsRecord> {
     let bytes = copy.get(Family::Results, &height_key(height)).ok()??;
     decode_results_record(&bytes).ok()
 }
 
-fn height_of(copy: &Copy) -> Height {
+fn stored_executed_height(copy: &Copy) -> Height {
     let executed = copy.get(Family::Meta, meta::EXECUTED).ok().flatten();
     let executed = executed.and_then(|bytes| codec::decode::<Executed>(&bytes, 256).ok());
     executed.map_or(Height::ZERO, |executed| executed.height)

@@ -30,8 +30,8 @@ pub(super) struct Flow {
     /// The next height to be read.
     next: Height,
     /// The jobs in flight, oldest first.
-    ahead: VecDeque<Pending<Job>>,
-    most_ahead: usize,
+    in_flight: VecDeque<Pending<Job>>,
+    max_in_flight: usize,
     ended: bool,
     /// The finding with which the source ended, if any.
     flaw: Option<Finding>,
@@ -66,11 +66,11 @@ impl Flow {
     pub(super) fn new(level: Level, checked: Height, threads: Threads) -> Self {
         Self {
             level,
-            most_ahead: threads.count().saturating_mul(2).saturating_add(2),
+            max_in_flight: threads.count().saturating_mul(2).saturating_add(2),
             threads,
             checked,
             next: Height::ZERO.next(),
-            ahead: VecDeque::new(),
+            in_flight: VecDeque::new(),
             ended: false,
             flaw: None,
         }
@@ -78,10 +78,10 @@ impl Flow {
 
     /// Returns the next finished job, or `None` once the source has ended. `tip` is the last validated block.
     pub(super) fn next(&mut self, source: &mut dyn Source, tip: &ChainTip) -> Result<Option<Job>, VerifyError> {
-        while !self.ended && self.ahead.len() < self.most_ahead {
-            self.give_out(source, tip);
+        while !self.ended && self.in_flight.len() < self.max_in_flight {
+            self.submit_job(source, tip);
         }
-        self.ahead.pop_front().map(Pending::take).transpose()
+        self.in_flight.pop_front().map(Pending::join).transpose()
     }
 
     /// The height above the last block, and the source's finding at that height, if any.
@@ -89,7 +89,7 @@ impl Flow {
         (self.next, self.flaw)
     }
 
-    fn give_out(&mut self, source: &mut dyn Source, tip: &ChainTip) {
+    fn submit_job(&mut self, source: &mut dyn Source, tip: &ChainTip) {
         let mut job = Job {
             level: self.level,
             checked: self.checked,
@@ -114,16 +114,16 @@ impl Flow {
         if job.packed.is_empty() {
             return;
         }
-        self.ahead.push_back(self.threads.begin(|| job.open()));
+        self.in_flight.push_back(self.threads.spawn(|| job.run()));
     }
 }
 
 impl Job {
     /// Decodes the blocks, and checks the signatures that can be checked without the rest of the chain.
-    fn open(mut self) -> Self {
+    fn run(mut self) -> Self {
         let mut height = self.first;
         for packed in std::mem::take(&mut self.packed) {
-            let opened = packed.unpack(height).and_then(|raw| self.read(raw, height));
+            let opened = packed.unpack(height).and_then(|raw| self.decode_block(raw, height));
             let readable = opened.is_ok();
             self.opened.push(opened);
             if !readable {
@@ -136,13 +136,13 @@ impl Job {
         self
     }
 
-    fn read(&self, mut raw: RawBlock, height: Height) -> Result<Opened, Finding> {
+    fn decode_block(&self, mut raw: RawBlock, height: Height) -> Result<Opened, Finding> {
         if self.level == Level::Headers && raw.is_of_transactions() {
             raw.body = None;
         }
         let certificate = raw.certificate.take();
         Ok(Opened {
-            read: raw.open(height)?,
+            read: raw.decode_at(height)?,
             certificate,
             signed_under: None,
             bad: None,

@@ -49,7 +49,7 @@ fn unreadable(why: &str) -> Refusal {
 /// Classifies an error of opening the database in `dir`.
 fn not_opened(dir: &Path, message: &str) -> Refusal {
     if is_environmental(message) {
-        return forbidden(dir.to_owned(), message);
+        return environment_error(dir.to_owned(), message);
     }
     unreadable(message)
 }
@@ -81,7 +81,7 @@ impl From<VerifyError> for Refusal {
 impl Copy {
     /// Opens the copy in `dir`, which is a node's directory or its data directory.
     pub(super) fn open(dir: &Path, scratch: &Path) -> Result<Self, Refusal> {
-        let dir = find(dir)?;
+        let dir = find_database(dir)?;
         let copy = Self::open_data(&dir, scratch)?;
         let format = copy.get(Family::Meta, meta::FORMAT);
         copy.check_environment()?;
@@ -111,7 +111,7 @@ impl Copy {
                 return Err(unreadable(&format!("the column family {} is missing", family.name())));
             }
         }
-        if let Some(stray) = found.iter().find(|name| !known(name)) {
+        if let Some(stray) = found.iter().find(|name| !is_known_family(name)) {
             return Err(unreadable(&format!("there is an unexpected column family {stray}")));
         }
         let error = match DB::open_cf_for_read_only(&strict, dir, &found, false) {
@@ -155,7 +155,7 @@ impl Copy {
     }
 
     /// Every read error must pass through here.
-    fn flaw(&self, error: rocksdb::Error) -> Flaw {
+    fn on_read_error(&self, error: rocksdb::Error) -> Flaw {
         let message = error.into_string();
         if is_environmental(&message) {
             self.environment.get_or_init(|| message.clone());
@@ -187,7 +187,7 @@ impl Copy {
 
     /// The error from opening, if it may hide the end of the chain. Table corruption is excluded: it shows when the
     /// table is read.
-    pub(super) fn damage_of_log(&self) -> Option<&str> {
+    pub(super) fn wal_corruption(&self) -> Option<&str> {
         let of_table = |text: &&str| [".sst", ".blob"].iter().any(|suffix| text.contains(suffix));
         self.damage.as_deref().filter(|text| !of_table(text))
     }
@@ -198,13 +198,13 @@ impl Copy {
     }
 
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, Flaw> {
-        let found = self.db.get_cf_opt(self.family(family)?, key, &checked());
-        found.map_err(|error| self.flaw(error))
+        let found = self.db.get_cf_opt(self.family(family)?, key, &checksummed_read());
+        found.map_err(|error| self.on_read_error(error))
     }
 
     /// A cursor over all records of a column family, in key order.
     pub(super) fn cursor(&self, family: Family) -> Result<Cursor<'_>, Flaw> {
-        let mut iterator = self.source(family)?.scan(max_iterated_tables(), checked());
+        let mut iterator = self.source(family)?.scan(max_iterated_tables(), checksummed_read());
         iterator.seek([]);
         Ok(Cursor {
             copy: self,
@@ -215,9 +215,12 @@ impl Copy {
 
     /// The last key of a column family, if it can be read.
     pub(super) fn last_key(&self, family: Family) -> Option<Vec<u8>> {
-        let mut iterator = self.source(family).ok()?.scan(max_iterated_tables(), checked());
+        let mut iterator = self
+            .source(family)
+            .ok()?
+            .scan(max_iterated_tables(), checksummed_read());
         iterator.seek_to_last();
-        iterator.status().map_err(|error| self.flaw(error)).ok()?;
+        iterator.status().map_err(|error| self.on_read_error(error)).ok()?;
         iterator.key().map(<[u8]>::to_vec)
     }
 }
@@ -268,7 +271,7 @@ impl Cursor<'_> {
         match (self.iterator.item(), self.iterator.status()) {
             (Some(item), _) => Ok(Some(item)),
             (None, Ok(())) => Ok(None),
-            (None, Err(error)) => Err(self.copy.flaw(error)),
+            (None, Err(error)) => Err(self.copy.on_read_error(error)),
         }
     }
 
@@ -299,7 +302,7 @@ fn is_about_contents(error: &str) -> bool {
     !of_the_whole.iter().any(|word| error.contains(word))
 }
 
-fn known(name: &str) -> bool {
+fn is_known_family(name: &str) -> bool {
     name == "default" || Family::ALL.iter().any(|family| family.name() == name)
 }
 
@@ -308,7 +311,7 @@ fn max_iterated_tables() -> usize {
     open_files::budget() / 2
 }
 
-fn checked() -> ReadOptions {
+fn checksummed_read() -> ReadOptions {
     let mut how = ReadOptions::default();
     how.set_verify_checksums(true);
     how.fill_cache(false);
@@ -326,9 +329,9 @@ fn options(scratch: &Path) -> Options {
 }
 
 /// Finds a copy's database directory, and checks that no node is using it.
-pub(crate) fn find(dir: &Path) -> Result<PathBuf, Refusal> {
+pub(crate) fn find_database(dir: &Path) -> Result<PathBuf, Refusal> {
     let dir = locate(dir)?;
-    refuse_used(&dir)?;
+    check_not_in_use(&dir)?;
     Ok(dir)
 }
 
@@ -346,19 +349,19 @@ fn locate(dir: &Path) -> Result<PathBuf, Refusal> {
         let names = match names(&place) {
             Ok(names) => names,
             Err(error) if is_absent(&error) => continue,
-            Err(error) => return Err(forbidden(place, error)),
+            Err(error) => return Err(environment_error(place, error)),
         };
         if names.iter().any(|name| name == "CURRENT") {
-            refuse_odd(&place)?;
+            reject_special_files(&place)?;
             for file in names.iter().map(|name| place.join(name)) {
                 match File::open(&file) {
-                    Err(error) if !is_absent(&error) => return Err(forbidden(file, error)),
+                    Err(error) if !is_absent(&error) => return Err(environment_error(file, error)),
                     _ => {}
                 }
             }
             return Ok(place);
         }
-        if remains.is_none() && names.iter().any(|name| is_of_store(name)) {
+        if remains.is_none() && names.iter().any(|name| is_store_file(name)) {
             remains = Some(place);
         }
     }
@@ -389,7 +392,7 @@ fn is_absent(error: &std::io::Error) -> bool {
 
 /// Rejects files that would make RocksDB hang or exhaust memory: pipes, devices and an oversized `CURRENT`. The copy is
 /// untrusted.
-fn refuse_odd(dir: &Path) -> Result<(), Refusal> {
+fn reject_special_files(dir: &Path) -> Result<(), Refusal> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     for path in entries.map(|entry| entry.path()) {
         let name = path.file_name().unwrap_or_default().display();
@@ -407,11 +410,11 @@ fn refuse_odd(dir: &Path) -> Result<(), Refusal> {
 }
 
 /// Whether this file name indicates a store or a node's data directory.
-fn is_of_store(name: &str) -> bool {
+fn is_store_file(name: &str) -> bool {
     name.starts_with("MANIFEST-") || name.ends_with(".sst") || name == "incarnation.toml"
 }
 
-fn forbidden(path: PathBuf, error: impl fmt::Display) -> Refusal {
+fn environment_error(path: PathBuf, error: impl fmt::Display) -> Refusal {
     Refusal::Error(VerifyError::Forbidden {
         path,
         reason: error.to_string(),
@@ -419,7 +422,7 @@ fn forbidden(path: PathBuf, error: impl fmt::Display) -> Refusal {
 }
 
 /// Fails if a running node holds the lock on `LOCK`. Trying a shared lock detects that without writing anything.
-fn refuse_used(dir: &Path) -> Result<(), VerifyError> {
+fn check_not_in_use(dir: &Path) -> Result<(), VerifyError> {
     use rustix::fs::{FlockOperation, fcntl_lock};
     let Ok(lock) = File::open(dir.join("LOCK")) else {
         return Ok(());

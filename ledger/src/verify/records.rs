@@ -71,7 +71,7 @@ pub(super) fn compare(
     family: Family,
     findings: &mut Findings,
 ) -> Result<(), VerifyError> {
-    let mut expected = replay.records(family).map_err(|error| scratch(&error))?;
+    let mut expected = replay.records(family).map_err(|error| scratch_store_error(&error))?;
     let mut next = advance(&mut expected)?;
     let mut found = match copy.cursor(family) {
         Ok(cursor) => cursor,
@@ -81,7 +81,7 @@ pub(super) fn compare(
         }
     };
     while !findings.is_full() {
-        match step(&found, next.as_ref(), family) {
+        match diff_next(&found, next.as_ref(), family) {
             Ok(Step::Equal) => {
                 found.advance();
                 next = advance(&mut expected)?;
@@ -117,7 +117,7 @@ enum Step {
     Changed(Finding),
 }
 
-fn step(found: &Cursor<'_>, expected: Option<&Record>, family: Family) -> Result<Step, Flaw> {
+fn diff_next(found: &Cursor<'_>, expected: Option<&Record>, family: Family) -> Result<Step, Flaw> {
     let missing = |key: &[u8]| Step::Missing(finding(Kind::MissingRecord, family, key, MISSING));
     let extra = |key: &[u8]| Step::Extra(finding(Kind::ExtraRecord, family, key, EXTRA));
     Ok(match (found.item()?, expected) {
@@ -218,7 +218,7 @@ fn finding(kind: Kind, family: Family, key: &[u8], what: &str) -> Finding {
 }
 
 /// Whether the copy has no record at all that execution writes.
-pub(super) fn nothing_derived(copy: &Copy) -> bool {
+pub(super) fn has_no_derived_records(copy: &Copy) -> bool {
     let empty = |family| matches!(copy.cursor(family).as_ref().map(Cursor::item), Ok(Ok(None)));
     let absent = |key| matches!(copy.get(Family::Meta, key), Ok(None));
     DERIVED.into_iter().all(empty) && DERIVED_META.into_iter().all(absent)
@@ -226,7 +226,9 @@ pub(super) fn nothing_derived(copy: &Copy) -> bool {
 
 /// Compares the derived records in `meta` with the replay.
 pub(super) fn compare_meta(copy: &Copy, replay: Known<'_>, findings: &mut Findings) -> Result<(), VerifyError> {
-    let mut expected = replay.records(Family::Meta).map_err(|error| scratch(&error))?;
+    let mut expected = replay
+        .records(Family::Meta)
+        .map_err(|error| scratch_store_error(&error))?;
     while let Some((key, value)) = advance(&mut expected)? {
         if !DERIVED_META.contains(&key.as_ref()) {
             continue;
@@ -255,7 +257,7 @@ pub(super) fn check_meta(copy: &Copy, network: NetworkId, findings: &mut Finding
     loop {
         match records.item() {
             Ok(Some((key, value))) => {
-                if let Some((kind, what)) = judge_meta(key, value, network) {
+                if let Some((kind, what)) = check_meta_record(key, value, network) {
                     findings.push(finding(kind, Family::Meta, key, what));
                 }
             }
@@ -266,7 +268,7 @@ pub(super) fn check_meta(copy: &Copy, network: NetworkId, findings: &mut Finding
     }
 }
 
-fn judge_meta(key: &[u8], value: &[u8], network: NetworkId) -> Option<(Kind, &'static str)> {
+fn check_meta_record(key: &[u8], value: &[u8], network: NetworkId) -> Option<(Kind, &'static str)> {
     const FORM: &str = "is malformed";
     let sound = match key {
         meta::NETWORK if value != network.0.as_bytes() => {
@@ -280,7 +282,7 @@ fn judge_meta(key: &[u8], value: &[u8], network: NetworkId) -> Option<(Kind, &'s
         meta::GAP => codec::decode::<Gap>(value, 128).is_ok(),
         meta::SIGNED => codec::decode::<SignedRecord>(value, 96).is_ok(),
         _ if key.starts_with(meta::PROMISE) => {
-            schema::decode_promise_key(key).is_ok() && schema::decode_promise(value).is_ok()
+            schema::decode_peer_watermark_key(key).is_ok() && schema::decode_peer_watermark(value).is_ok()
         }
         _ => return Some((Kind::ExtraRecord, "is not one that a node writes")),
     };
@@ -294,9 +296,9 @@ pub(super) fn height_in_meta(copy: &Copy, key: &[u8]) -> Option<Height> {
 }
 
 fn advance(records: &mut Records<'_>) -> Result<Option<Record>, VerifyError> {
-    records.next().transpose().map_err(|error| scratch(&error))
+    records.next().transpose().map_err(|error| scratch_store_error(&error))
 }
 
-pub(super) fn scratch(error: &crate::store::StoreError) -> VerifyError {
+pub(super) fn scratch_store_error(error: &crate::store::StoreError) -> VerifyError {
     VerifyError::Scratch(error.to_string())
 }

@@ -36,14 +36,14 @@ impl Replay {
     /// dropped otherwise.
     pub(super) fn scratch(dir: &Path, genesis: &Block, last: Option<Height>) -> Result<Self, VerifyError> {
         let (dir, settings) = (dir.join("replay"), settings());
-        if let Some(left) = Self::left(&dir, &settings, last) {
+        if let Some(left) = Self::resume(&dir, &settings, last) {
             return Ok(left);
         }
         remove(&dir)?;
         let unread = match last {
             Some(_) => {
                 let key = TallyKey::draw().map_err(|error| VerifyError::Scratch(error.to_string()))?;
-                Unread::Counted(Counts::new(key))
+                Unread::Checksummed(Counts::new(key))
             }
             None => Unread::Dropped,
         };
@@ -51,22 +51,22 @@ impl Replay {
     }
 
     /// Creates a temporary replay in `dir` that stores every record.
-    pub(super) fn whole(dir: &Path, genesis: &Block) -> Result<Self, VerifyError> {
+    pub(super) fn storing_all(dir: &Path, genesis: &Block) -> Result<Self, VerifyError> {
         remove(dir)?;
         Self::new(dir, genesis, Incarnation::default(), &settings(), Unread::Stored)
     }
 
     /// Reopens an earlier replay in `dir`, if it is usable. Its state is hashed again and must match its stored digest.
-    fn left(dir: &Path, settings: &StoreOptions, last: Option<Height>) -> Option<Self> {
+    fn resume(dir: &Path, settings: &StoreOptions, last: Option<Height>) -> Option<Self> {
         let store = Store::open_with(dir, settings).ok()?;
         let executor = Executor::open_with(&store, Workers::new(0).ok()?).ok()?;
         let checked = executor.last();
-        let lacks = last.is_some() && matches!(executor.unread(), Unread::Dropped);
+        let lacks = last.is_some() && matches!(executor.write_only_policy(), Unread::Dropped);
         if lacks || last.is_some_and(|last| last < checked.height) {
             return None;
         }
         let genesis = store.header(Height::ZERO).ok()??;
-        let digest = digest::of((&genesis, executor.membership()), |family| store.records(family));
+        let digest = digest::compute((&genesis, executor.membership()), |family| store.records(family));
         if digest.ok()?.ok()? != executor.executed().state_digest {
             return None;
         }
@@ -87,7 +87,7 @@ impl Replay {
     }
 
     /// Creates a replay whose store becomes a node's data.
-    pub(super) fn kept(dir: &Path, genesis: &Block, incarnation: Incarnation) -> Result<Self, VerifyError> {
+    pub(super) fn for_import(dir: &Path, genesis: &Block, incarnation: Incarnation) -> Result<Self, VerifyError> {
         let kept = Self::new(dir, genesis, incarnation, &StoreOptions::default(), Unread::Stored)?;
         Ok(Self {
             keeps_bodies: true,
@@ -105,8 +105,8 @@ impl Replay {
         let network = genesis.header().network;
         let store = Store::create_with(dir, network, genesis, incarnation, settings)
             .map_err(|error| VerifyError::Scratch(error.to_string()))?;
-        let workers = Workers::new(0).map_err(|error| scratch(&error))?;
-        let executor = Executor::open_to(&store, workers, unread).map_err(|error| scratch(&error))?;
+        let workers = Workers::new(0).map_err(|error| store_error(&error))?;
+        let executor = Executor::open_with_policy(&store, workers, unread).map_err(|error| store_error(&error))?;
         let commitments = VecDeque::from([executor.executed()]);
         Ok(Self {
             store,
@@ -122,8 +122,8 @@ impl Replay {
     }
 
     /// Returns a reader of the derived records, and the checksums of the write-only records if those are checksummed.
-    pub(super) fn known(&mut self) -> Result<(Known<'_>, Option<&Counts>), VerifyError> {
-        self.executor.known().map_err(|error| scratch(&error))
+    pub(super) fn derived_records(&mut self) -> Result<(Known<'_>, Option<&Counts>), VerifyError> {
+        self.executor.derived_records().map_err(|error| store_error(&error))
     }
 
     /// Appends and executes blocks, and stores their certificates if this is an import. Returns a finding for each
@@ -140,19 +140,19 @@ impl Replay {
             let certify = certificates.iter().cloned().map(LogChange::Certify);
             self.store.write_log(&append.chain(certify).collect::<Vec<_>>(), false)
         } else {
-            self.store.append_bare(&new)
+            self.store.append_without_bodies(&new)
         };
-        appended.map_err(|error| scratch(&error))?;
+        appended.map_err(|error| store_error(&error))?;
         let mut findings = Vec::new();
         for block in blocks {
             let height = block.header().height;
-            findings.extend(self.check_named(block.header()));
+            findings.extend(self.check_commitment(block.header()));
             let executed = if height > self.checked.height {
                 self.executor.execute(block).map(|done| Some(done.executed))
             } else {
                 self.store.executed_at(height)
             };
-            self.commitments.extend(executed.map_err(|error| scratch(&error))?);
+            self.commitments.extend(executed.map_err(|error| store_error(&error))?);
         }
         Ok(findings)
     }
@@ -164,13 +164,13 @@ impl Replay {
 
     /// Writes all of the replay's data to disk.
     pub(super) fn flush(&mut self) -> Result<(), VerifyError> {
-        self.executor.settle().map_err(|error| scratch(&error))?;
-        self.store.flush().map_err(|error| scratch(&error))
+        self.executor.flush_overlay().map_err(|error| store_error(&error))?;
+        self.store.flush().map_err(|error| store_error(&error))
     }
 
     /// Compares a header's execution commitment with the replay. A repeated commitment is skipped: the chain rules
     /// require it to equal the one already checked.
-    fn check_named(&mut self, header: &Header) -> Option<Finding> {
+    fn check_commitment(&mut self, header: &Header) -> Option<Finding> {
         let named = header.executed;
         if named.height == self.named {
             return None;
@@ -219,6 +219,6 @@ pub(super) fn remove(dir: &Path) -> Result<(), VerifyError> {
     }
 }
 
-fn scratch(error: &StoreError) -> VerifyError {
+fn store_error(error: &StoreError) -> VerifyError {
     VerifyError::Scratch(error.to_string())
 }

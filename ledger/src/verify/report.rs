@@ -41,7 +41,7 @@ impl Level {
     }
 
     /// Describes what this level does not check.
-    pub(super) const fn leaves_open(self) -> Option<&'static str> {
+    pub(super) const fn unchecked_note(self) -> Option<&'static str> {
         match self {
             Self::Headers => {
                 Some("transactions, results and state: only headers, elections and membership changes were read")
@@ -162,7 +162,7 @@ impl Report {
     }
 
     /// Adds validated blocks to the transaction count, the certified height and the list of recoveries.
-    pub(super) fn count(&mut self, blocks: &[Block]) {
+    pub(super) fn add_blocks(&mut self, blocks: &[Block]) {
         for block in blocks {
             let count = u64::try_from(block.transactions().len()).unwrap_or(u64::MAX);
             self.transactions = self.transactions.saturating_add(count);
@@ -225,7 +225,7 @@ pub struct Finding {
 
 impl Finding {
     /// The finding for a block that breaks a chain rule.
-    pub(super) fn broken(height: Height, fault: &Fault) -> Self {
+    pub(super) fn from_rule_violation(height: Height, fault: &Fault) -> Self {
         Self {
             place: Place::Height(height),
             kind: fault.code(),

@@ -17,11 +17,11 @@ use super::report::Level;
 const PREFIX: &str = "quipu-verify-";
 const LOCK: &str = "lock";
 /// The contents of the lock file, which identify a scratch directory.
-const MARK: &str = "quipu-verify 1\n";
+const LOCK_CONTENTS: &str = "quipu-verify 1\n";
 /// The file that records how far signatures have been checked.
-const CHECKED: &str = "checked";
+const PROGRESS_FILE: &str = "checked";
 /// The first line of that file.
-const TITLE: &str = "quipu-checked 1\n";
+const PROGRESS_HEADER: &str = "quipu-checked 1\n";
 
 /// A scratch directory that this process has locked.
 pub(super) struct Scratch {
@@ -61,7 +61,7 @@ impl Scratch {
         }
         // Refuse a directory with unrelated files, because verification might delete them.
         let path = dir.join(LOCK);
-        let is_ours = std::fs::read_to_string(&path).is_ok_and(|text| text == MARK);
+        let is_ours = std::fs::read_to_string(&path).is_ok_and(|text| text == LOCK_CONTENTS);
         // A new volume has `lost+found`, and a process that was killed just below leaves an empty lock file.
         let is_harmless = |entry: std::fs::DirEntry| {
             let is_empty = entry.metadata().is_ok_and(|found| found.is_file() && found.len() == 0);
@@ -77,7 +77,7 @@ impl Scratch {
         let locked = flock(&lock, FlockOperation::NonBlockingLockExclusive);
         locked.map_err(|_| io::Error::other(format!("another verification is using {}", dir.display())))?;
         if !is_ours {
-            std::fs::write(&path, MARK)?;
+            std::fs::write(&path, LOCK_CONTENTS)?;
         }
         Ok(Self {
             place: Place::Kept(dir.to_owned()),
@@ -88,7 +88,7 @@ impl Scratch {
     /// Creates a temporary directory in `parent`, after removing abandoned ones there.
     fn new(parent: &Path) -> io::Result<Self> {
         use std::os::unix::fs::PermissionsExt;
-        remove_left(parent);
+        remove_abandoned(parent);
         let alone = std::fs::Permissions::from_mode(0o700);
         let dir = tempfile::Builder::new()
             .prefix(PREFIX)
@@ -124,8 +124,8 @@ impl Checked {
     /// Reads the progress saved by a run at this level or a higher one. Anything else, such as a malformed file, gives
     /// `None`.
     pub(super) fn read(scratch: &Path, level: Level) -> Option<Self> {
-        let text = std::fs::read_to_string(scratch.join(CHECKED)).ok()?;
-        let mut words = text.strip_prefix(TITLE)?.strip_suffix('\n')?.split(' ');
+        let text = std::fs::read_to_string(scratch.join(PROGRESS_FILE)).ok()?;
+        let mut words = text.strip_prefix(PROGRESS_HEADER)?.strip_suffix('\n')?.split(' ');
         let of_level = words.next()?;
         let known = [Level::Bodies, Level::Headers]
             .into_iter()
@@ -139,28 +139,28 @@ impl Checked {
 
     /// Saves the progress, replacing the previous file atomically.
     pub(super) fn write(self, scratch: &Path, level: Level) -> io::Result<()> {
-        let text = format!("{TITLE}{} {} {}\n", level.name(), self.height, self.hash);
+        let text = format!("{PROGRESS_HEADER}{} {} {}\n", level.name(), self.height, self.hash);
         let new = scratch.join("checked.new");
         let _leftover = std::fs::remove_file(&new);
         std::fs::write(&new, text)?;
-        std::fs::rename(new, scratch.join(CHECKED))
+        std::fs::rename(new, scratch.join(PROGRESS_FILE))
     }
 }
 
 /// Removes abandoned scratch directories in `parent`. Errors are ignored.
-fn remove_left(parent: &Path) {
+fn remove_abandoned(parent: &Path) {
     let Ok(entries) = std::fs::read_dir(parent) else {
         return;
     };
     for entry in entries.flatten() {
         let ours = entry.file_name().to_string_lossy().starts_with(PREFIX);
-        if ours && is_left(&entry).unwrap_or(false) {
+        if ours && is_abandoned(&entry).unwrap_or(false) {
             let _ = std::fs::remove_dir_all(entry.path());
         }
     }
 }
 
-fn is_left(entry: &std::fs::DirEntry) -> io::Result<bool> {
+fn is_abandoned(entry: &std::fs::DirEntry) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt;
     // Symlinks are not followed, and other users' directories are left alone.
     let found = entry.metadata()?;

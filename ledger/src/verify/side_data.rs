@@ -26,7 +26,7 @@ pub(super) fn executed_height(copy: &Copy) -> Option<Height> {
     {
         return Some(executed.height);
     }
-    if stored.is_none() && records::nothing_derived(copy) {
+    if stored.is_none() && records::has_no_derived_records(copy) {
         return None;
     }
     // The later comparison reports the bad record. Infer the height from the results instead.
@@ -41,13 +41,13 @@ pub(super) fn last_height(copy: &Copy, family: Family) -> Height {
 
 impl Audit<'_> {
     /// Compares the copy's derived records with the replay, which must be at the copy's executed height.
-    pub(super) fn compare(&mut self) -> Result<(), VerifyError> {
+    pub(super) fn compare_records(&mut self) -> Result<(), VerifyError> {
         let (Some(copy), Some(executed)) = (self.copy, &mut self.replay) else {
             return Ok(());
         };
         let dir = executed.store.dir().with_file_name("whole");
-        let (known, counts) = executed.known()?;
-        records::compare_meta(copy, known, &mut self.records)?;
+        let (known, counts) = executed.derived_records()?;
+        records::compare_meta(copy, known, &mut self.record_findings)?;
         (self.progress)(Progress {
             step: Step::Records,
             done: 0,
@@ -59,25 +59,29 @@ impl Audit<'_> {
             records::compare(copy, known, family, &mut findings).map(|()| findings)
         };
         // `None` marks a checksum mismatch, which needs a second, fully stored replay to find the wrong record.
-        let compared = self.threads.each(DERIVED.to_vec(), |family| {
-            match counts.filter(|counts| counts.of(family).is_some()) {
-                Some(counts) => {
-                    checksums::agrees(copy, known, counts, family).map(|agrees| agrees.then(|| Findings::new(max)))
-                }
+        let compared = self.threads.map(DERIVED.to_vec(), |family| {
+            match counts.filter(|counts| counts.checksum(family).is_some()) {
+                Some(counts) => checksums::checksum_matches(copy, known, counts, family)
+                    .map(|agrees| agrees.then(|| Findings::new(max))),
                 None => exactly(known, family).map(Some),
             }
         });
         let mut whole = None;
         for (family, findings) in DERIVED.into_iter().zip(compared) {
             if let Some(findings) = findings? {
-                self.records.append(findings);
+                self.record_findings.append(findings);
                 continue;
             }
             let whole = match &mut whole {
                 Some(whole) => whole,
-                None => whole.insert(checksums::store_all(copy, &dir, self.tip.id().height, self.progress)?),
+                None => whole.insert(checksums::replay_storing_all(
+                    copy,
+                    &dir,
+                    self.tip.id().height,
+                    self.progress,
+                )?),
             };
-            let findings = exactly(whole.known()?.0, family)?;
+            let findings = exactly(whole.derived_records()?.0, family)?;
             if findings.is_empty() && max > 0 {
                 let what = format!(
                     "{} did not match the chain at first, but matches on a second read",
@@ -85,7 +89,7 @@ impl Audit<'_> {
                 );
                 return Err(VerifyError::Changed(what));
             }
-            self.records.append(findings);
+            self.record_findings.append(findings);
         }
         // Close the store before removing it.
         if whole.take().is_some() {
@@ -95,34 +99,37 @@ impl Audit<'_> {
     }
 
     /// Runs the checks that do not depend on the replay.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn check_side_data(&mut self) {
         let Some(copy) = self.copy else { return };
-        records::check_meta(copy, self.tip.network(), &mut self.records);
+        records::check_meta(copy, self.tip.network(), &mut self.record_findings);
         // At the `headers` level, the newest certificates were verified with the headers.
         if self.options.level != Level::Headers {
-            self.certificates(copy);
+            self.verify_certificates(copy);
         }
-        self.uncertified();
-        if self.options.level == Level::Replay && self.replay.is_none() && self.chain.is_empty() {
-            let open = partial::state(copy, &self.trail, &self.tip, &mut self.records);
+        self.report_uncertified();
+        if self.options.level == Level::Replay && self.replay.is_none() && self.chain_findings.is_empty() {
+            let open = partial::check_state(copy, &self.ancestors, &self.tip, &mut self.record_findings);
             self.report.unchecked.extend(open);
         }
         self.report.committed = self.committed();
     }
 
     /// Reports the blocks that no certificate covers, and that only their proposer's signature vouches for.
-    pub(super) fn uncertified(&mut self) {
+    pub(super) fn report_uncertified(&mut self) {
         if self.tip.membership().parameters.certificates {
             let first = self.report.certified.map_or(Height::ZERO, Height::next);
             let above = (first.get()..=self.report.height.get()).map(Height);
             let has_transactions = |height: &Height| {
-                let found = self.trail.header(*height);
+                let found = self.ancestors.header(*height);
                 found.is_some_and(|(_, header)| header.has_transactions())
             };
             self.report.on_trust = u64::try_from(above.filter(has_transactions).count()).unwrap_or(u64::MAX);
         }
-        if let Some(bare) = self.bare.filter(|bare| self.report.certified < Some(*bare)) {
-            let open = partial::not_certified(bare, self.tip.membership(), &mut self.records);
+        if let Some(bare) = self
+            .last_without_body
+            .filter(|bare| self.report.certified < Some(*bare))
+        {
+            let open = partial::report_not_certified(bare, self.tip.membership(), &mut self.record_findings);
             self.report.unchecked.extend(open);
         }
     }
@@ -134,25 +141,25 @@ impl Audit<'_> {
     }
 
     /// Verifies the stored certificates of all validated blocks.
-    fn certificates(&mut self, copy: &Copy) {
+    fn verify_certificates(&mut self, copy: &Copy) {
         let Ok(mut stored) = copy.cursor(Family::Certificates) else {
             return;
         };
         loop {
             let wrong = match stored.item() {
-                Ok(Some((key, value))) => self.judge_certificate(key, value),
+                Ok(Some((key, value))) => self.verify_certificate(key, value),
                 Ok(None) => return,
-                Err(_) => return self.unreadable_certificate(copy),
+                Err(_) => return self.report_unreadable_certificate(copy),
             };
             if let Some(finding) = wrong {
-                self.records.push(finding);
+                self.record_findings.push(finding);
             }
             stored.advance();
         }
     }
 
     /// Reports the first height whose certificate cannot be read.
-    fn unreadable_certificate(&mut self, copy: &Copy) {
+    fn report_unreadable_certificate(&mut self, copy: &Copy) {
         let readable = |height: u64| copy.get(Family::Certificates, &height_key(Height(height)));
         let first = (0..=self.report.height.get()).find_map(|height| readable(height).err().map(|flaw| (height, flaw)));
         let finding = match first {
@@ -161,10 +168,10 @@ impl Audit<'_> {
             }
             None => Kind::DamagedDatabase.at(Place::Copy, "certificates cannot be read"),
         };
-        self.records.push(finding);
+        self.record_findings.push(finding);
     }
 
-    fn judge_certificate(&mut self, key: &[u8], value: &[u8]) -> Option<Finding> {
+    fn verify_certificate(&mut self, key: &[u8], value: &[u8]) -> Option<Finding> {
         let unknown = || Place::Key(format!("certificates/{}", key.escape_ascii()));
         let Ok(height) = decode_height_key(key) else {
             return Some(Kind::WrongCertificate.at(unknown(), "its key is not a height"));
@@ -177,13 +184,13 @@ impl Audit<'_> {
             Ok(certificate) => certificate,
             Err(error) => return wrong(error.to_string()),
         };
-        let Some((_, header)) = self.trail.header(height) else {
+        let Some((_, header)) = self.ancestors.header(height) else {
             return wrong("the header cannot be read".to_owned());
         };
-        let Some(membership) = self.trail.membership(header.membership) else {
+        let Some(membership) = self.ancestors.membership(header.membership) else {
             return wrong("the membership cannot be read".to_owned());
         };
-        if let Err(fault) = certificate::judge(&certificate, &header, &membership) {
+        if let Err(fault) = certificate::verify(&certificate, &header, &membership) {
             return wrong(fault.to_string());
         }
         self.report.certified = self.report.certified.max(Some(height));

@@ -29,7 +29,7 @@ pub(super) struct Suspect {
 }
 
 impl Suspect {
-    pub(super) const fn of(signed: SignedManifest) -> Self {
+    pub(super) const fn new(signed: SignedManifest) -> Self {
         Self {
             signed,
             signer: None,
@@ -37,7 +37,7 @@ impl Suspect {
         }
     }
 
-    fn name(&mut self, membership: &Membership) {
+    fn identify_signer(&mut self, membership: &Membership) {
         if self.signer.is_none() {
             self.signer = self.signed.accuse(membership);
         }
@@ -54,17 +54,17 @@ impl Suspect {
 
 impl Audit<'_> {
     /// Compares the snapshot with the replayed state, if the tip is the snapshot's block.
-    pub(super) fn look_at_image(&mut self) -> Result<(), VerifyError> {
-        let Some(suspect) = &mut self.image else {
+    pub(super) fn check_snapshot(&mut self) -> Result<(), VerifyError> {
+        let Some(suspect) = &mut self.snapshot_check else {
             return Ok(());
         };
-        suspect.name(self.tip.membership());
+        suspect.identify_signer(self.tip.membership());
         let (tip, manifest) = (self.tip.id(), &suspect.signed.manifest);
         if (tip.height, tip.hash) != (manifest.height, manifest.block) {
             return Ok(());
         }
-        self.flush()?;
-        if let (Some(replay), Some(suspect)) = (&self.replay, &mut self.image) {
+        self.execute_batch()?;
+        if let (Some(replay), Some(suspect)) = (&self.replay, &mut self.snapshot_check) {
             let image = Image::take(&replay.store).map_err(|error| VerifyError::Scratch(error.to_string()))?;
             suspect.is_true = Some(image.is_some_and(|image| *image.manifest() == suspect.signed.manifest));
         }

@@ -109,25 +109,25 @@ impl Packed {
 }
 
 /// Whether a stored header record belongs to a transaction block.
-pub(super) fn record_is_of_transactions(record: &[u8]) -> bool {
+pub(super) fn is_transaction_record(record: &[u8]) -> bool {
     // Skip the hash, the optional signature and the header's length prefix.
     let from = if record.get(32) == Some(&0) { 33 } else { 97 };
     record
         .get(from..)
-        .and_then(after_number)
-        .is_some_and(is_of_transactions)
+        .and_then(skip_varint)
+        .is_some_and(is_transaction_header)
 }
 
 /// Whether an encoded header belongs to a transaction block. Reads only the kind byte, because full decoding would
 /// dominate the reading thread's time.
-fn is_of_transactions(header: &[u8]) -> bool {
+fn is_transaction_header(header: &[u8]) -> bool {
     // The fields are version and network, height, term, previous hash, and kind.
-    let after_term = header.get(33..).and_then(after_number).and_then(after_number);
+    let after_term = header.get(33..).and_then(skip_varint).and_then(skip_varint);
     after_term.is_some_and(|rest| rest.get(32) == Some(&1))
 }
 
 /// Skips the varint at the start of `bytes`.
-fn after_number(bytes: &[u8]) -> Option<&[u8]> {
+fn skip_varint(bytes: &[u8]) -> Option<&[u8]> {
     let last = bytes.iter().position(|byte| byte & 0x80 == 0)?;
     bytes.get(last.saturating_add(1)..)
 }
@@ -162,11 +162,11 @@ impl RawBlock {
     /// Whether the header marks this as a transaction block. Returns `false` if the header is too short to tell.
     #[must_use]
     pub fn is_of_transactions(&self) -> bool {
-        is_of_transactions(&self.header)
+        is_transaction_header(&self.header)
     }
 
     /// Decodes the block, and checks its stored hash and that it belongs at `height`.
-    pub(super) fn open(self, height: Height) -> Result<Read, Finding> {
+    pub(super) fn decode_at(self, height: Height) -> Result<Read, Finding> {
         let damaged = |detail: String| Kind::DamagedBlock.at_height(height, detail);
         let hash = Hash::of(Context::Header, &[&self.header]);
         if self.hash.is_some_and(|beside| beside != hash) {

@@ -29,7 +29,7 @@ impl Threads {
     }
 
     /// Runs `make` in the background.
-    pub(super) fn begin<T: Send + 'static>(&self, make: impl FnOnce() -> T + Send + 'static) -> Pending<T> {
+    pub(super) fn spawn<T: Send + 'static>(&self, make: impl FnOnce() -> T + Send + 'static) -> Pending<T> {
         let (done, answer) = mpsc::channel();
         self.0.spawn(move || {
             // The receiver is gone if the verification has already ended.
@@ -39,14 +39,14 @@ impl Threads {
     }
 
     /// Applies `work` to the items in parallel, and returns the results in order.
-    pub(super) fn each<I: Send, T: Send>(&self, items: Vec<I>, work: impl Fn(I) -> T + Sync + Send) -> Vec<T> {
+    pub(super) fn map<I: Send, T: Send>(&self, items: Vec<I>, work: impl Fn(I) -> T + Sync + Send) -> Vec<T> {
         self.0.install(|| items.into_par_iter().map(work).collect())
     }
 }
 
 impl<T> Pending<T> {
     /// Blocks until the task has finished.
-    pub(super) fn take(self) -> Result<T, VerifyError> {
+    pub(super) fn join(self) -> Result<T, VerifyError> {
         let lost = |_| VerifyError::Scratch("a verification thread exited unexpectedly".to_owned());
         self.0.recv().map_err(lost)
     }

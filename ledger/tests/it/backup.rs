@@ -4,11 +4,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::network::filled::{CERTIFIED, EXECUTED, Filled, TIP, fill};
 use quipu_crypto::hash::{Context, Hash};
 use quipu_ledger::backup::{self, BackupError, FileFault, MANIFEST_FILE, Manifest, STORE_DIR};
 use quipu_ledger::store::Store;
 use quipu_ledger::verify::{self, Finding, Place, VerifyOptions};
+
+use crate::network::filled::{CERTIFIED, EXECUTED, Filled, TIP, fill};
 
 struct Backup {
     dir: tempfile::TempDir,
@@ -156,7 +157,7 @@ fn only_what_is_sound_is_copied() {
     let copy = |target: &Path| backup.manifest().copy_store(&backup.path(), target, &mut |_, _| ());
     let sound = target("sound");
     copy(&sound).unwrap();
-    assert_eq!(backup::standing(&sound).unwrap(), backup.manifest().standing);
+    assert_eq!(backup::read_store_summary(&sound).unwrap(), backup.manifest().standing);
     // What is there is never written over.
     assert!(matches!(copy(&sound), Err(BackupError::System { .. })));
 

@@ -1,7 +1,6 @@
 //! The one rule of what a commit certificate proves, held against plain counting, whoever signs in whichever majority;
 //! and every way of forging one, each of which spoils it whatever else is good.
 
-use crate::network::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use quipu_crypto::hash::{Context, Hash};
@@ -11,6 +10,8 @@ use quipu_ledger::block::Header;
 use quipu_ledger::certificate::{self, Certificate};
 use quipu_ledger::membership::{Membership, Node, NodeRole};
 use quipu_ledger::rules::ChainTip;
+
+use crate::network::*;
 
 /// Most slots of a membership here.
 const SLOTS: u32 = 6;
@@ -171,8 +172,8 @@ proptest! {
         let enough = coming > members.voters().count() / 2
             && (members.outgoing.is_empty() || leaving > members.outgoing.len() / 2);
         let good = certificate(&header, Term(2), &signers);
-        prop_assert_eq!(certificate::judge(&good, &header, &members).is_ok(), enough);
-        prop_assert_eq!(certificate::judge_unless(&good, &header, &members.electorate(), true).is_ok(), enough);
+        prop_assert_eq!(certificate::verify(&good, &header, &members).is_ok(), enough);
+        prop_assert_eq!(certificate::verify_with_voter_set(&good, &header, &members.electorate(), true).is_ok(), enough);
     }
 
     #[test]
@@ -187,13 +188,13 @@ proptest! {
             .voters()
             .map(|node| (node.slot.get(), false, node_key(node.slot.get())))
             .collect();
-        certificate::judge(&certificate(&header, Term(2), &signers), &header, &members).unwrap();
-        prop_assert!(certificate::judge(&forge(how, &header, &signers), &header, &members).is_err());
+        certificate::verify(&certificate(&header, Term(2), &signers), &header, &members).unwrap();
+        prop_assert!(certificate::verify(&forge(how, &header, &signers), &header, &members).is_err());
         // A learner's signature, however good, does not belong there either.
         if learners > 0 {
             let with_learner = [vec![(0, false, node_key(0))], signers].concat();
             let of_learner = certificate(&header, Term(2), &with_learner);
-            prop_assert!(certificate::judge(&of_learner, &header, &members).is_err());
+            prop_assert!(certificate::verify(&of_learner, &header, &members).is_err());
         }
     }
 }

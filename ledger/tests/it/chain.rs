@@ -10,7 +10,7 @@ use quipu_ledger::membership::{ChangeRequest, Membership, SignedRequest};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::prover::{Assembled, Reach};
 use quipu_ledger::receipt::Receipt;
-use quipu_ledger::recovery::{RECOVERY_LEAP, RecoveryRequest, SignedRecovery};
+use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, SignedRecovery};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
@@ -170,7 +170,7 @@ impl Chain {
         let approvals = approvals.to_vec();
         let body = membership_of(self.tip.recover(SignedRecovery { request, approvals }).unwrap());
         let parent = self.tip.header();
-        let (term, time) = (parent.term.plus(RECOVERY_LEAP), parent.time.plus(1000));
+        let (term, time) = (parent.term.plus(RECOVERY_TERM_JUMP), parent.time.plus(1000));
         let header = self.tip.next(term, time, Slot(slot), parent.executed, &body);
         self.write(&rules::seal(header, body, &node_key(slot)).unwrap());
         self.write(&opening(&self.tip, term.next(), slot, &[slot]));

@@ -141,10 +141,7 @@ fn another_network_and_a_wrong_genesis_file_are_told_apart() {
     let finding = verify_against(&genesis(1, forged));
     assert_eq!(
         finding,
-        (
-            "damaged_block",
-            "it does not match the genesis file".to_owned()
-        )
+        ("damaged_block", "it does not match the genesis file".to_owned())
     );
 
     let no_genesis = &original().1.blocks[1];
@@ -444,7 +441,9 @@ fn a_pipe_a_device_or_an_endless_name_in_a_copy_is_named_instead_of_read() {
     type Damage = fn(&Path);
     let damages: [(&str, Damage); 4] = [
         ("LOCK is a pipe or a device", |dir| make_pipe(&dir.join("LOCK"))),
-        ("000999.log is a pipe or a device", |dir| make_pipe(&dir.join("000999.log"))),
+        ("000999.log is a pipe or a device", |dir| {
+            make_pipe(&dir.join("000999.log"))
+        }),
         ("000999.log is a pipe or a device", |dir| {
             std::os::unix::fs::symlink("/dev/zero", dir.join("000999.log")).unwrap();
         }),

@@ -112,8 +112,8 @@ fn decode_all(bytes: &[u8]) {
     ignore(schema::decode_hash(bytes));
     ignore(schema::decode_frontier(bytes));
     ignore(schema::decode_recent_key(bytes));
-    ignore(schema::decode_promise_key(bytes));
-    ignore(schema::decode_promise(bytes));
+    ignore(schema::decode_peer_watermark_key(bytes));
+    ignore(schema::decode_peer_watermark(bytes));
     ignore(schema::decode_height_key(bytes));
 }
 
@@ -256,7 +256,7 @@ fn samples() -> &'static [Vec<u8>] {
         let key = StateKey::new(&Namespace::new("default").unwrap(), b"key");
         samples.push(schema::history_key(&key, Version::default()));
         samples.push(key.as_bytes().to_vec());
-        samples.push(schema::promise_key(Slot(7)));
+        samples.push(schema::peer_watermark_key(Slot(7)));
         samples.push(codec::encode(&greatest_promise()));
         let outcomes = vec![Outcome::Applied; 20];
         let executed = Executed::genesis();
@@ -343,7 +343,7 @@ fn greatest_promise() -> PromiseRecord {
 #[test]
 fn the_greatest_promise_can_be_read_again() {
     let promise = greatest_promise();
-    assert_eq!(schema::decode_promise(&codec::encode(&promise)), Ok(promise));
+    assert_eq!(schema::decode_peer_watermark(&codec::encode(&promise)), Ok(promise));
 }
 
 #[test]

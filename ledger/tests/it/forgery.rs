@@ -11,7 +11,7 @@ use quipu_ledger::block::{Block, Body, Header, Items, Kind};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::export::Writer;
 use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, SignedRequest};
-use quipu_ledger::recovery::{RECOVERY_LEAP, Recovered, RecoveryRequest, SignedRecovery};
+use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, Recovered, RecoveryRequest, SignedRecovery};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::schema::{Family, height_key, meta};
 use quipu_ledger::store::{LogChange, Store};
@@ -123,7 +123,7 @@ impl Chain {
     fn recovery(&self, request: SignedRecovery, slot: u32, key: &SecretKey) -> Block {
         let body = membership_of(self.tip.recover(request).unwrap());
         let parent = self.tip.header();
-        let (term, time) = (parent.term.plus(RECOVERY_LEAP), parent.time.plus(1000));
+        let (term, time) = (parent.term.plus(RECOVERY_TERM_JUMP), parent.time.plus(1000));
         let header = self.tip.next(term, time, Slot(slot), parent.executed, &body);
         rules::seal(header, body, key).unwrap()
     }
@@ -513,7 +513,7 @@ fn a_recovery_leads_nobody_takes_no_vote_from_others_and_its_term_is_out_of_reac
     let good = chain.recovery(chain.lost(2, &administrators()), 2, &node_key(2));
     // In a term that those who were left behind will come to.
     let parent = chain.tip.header();
-    let near = parent.term.plus(RECOVERY_LEAP - 1);
+    let near = parent.term.plus(RECOVERY_TERM_JUMP - 1);
     let header = chain
         .tip
         .next(near, good.header().time, Slot(2), parent.executed, good.body());
@@ -550,7 +550,10 @@ fn a_change_under_way_ends_with_the_quorum() {
     let term = chain.tip.header().term.next();
     chain.write(opening(&chain.tip, term, 2, &[2]));
     assert_eq!(chain.found(), None);
-    assert_eq!((chain.tip.asked(), chain.tip.membership().nodes.len()), (None, 1));
+    assert_eq!(
+        (chain.tip.pending_change(), chain.tip.membership().nodes.len()),
+        (None, 1)
+    );
 }
 
 /// What a leader does to a header.

@@ -1,14 +1,13 @@
 //! Execution by many threads against execution in order: the same effects, byte for byte, whatever is contended.
 
-use crate::model;
-
-use crate::state::Maps;
+use model::{BlockPlan, TransactionPlan};
 use proptest::prelude::*;
-use quipu_ledger::execute::{Crew, execute, execute_by};
+use quipu_ledger::execute::{Crew, execute, execute_with};
 use quipu_ledger::operation::{Condition, Operation};
 
+use crate::model;
 use crate::network::{delete, put, require};
-use model::{BlockPlan, TransactionPlan};
+use crate::state::Maps;
 
 /// Threads that are made for each job.
 struct Threads(usize);
@@ -107,7 +106,7 @@ proptest! {
         let mut maps = Maps::default();
         for block in &blocks[1..] {
             let expected = execute(&maps, block, &membership).unwrap();
-            let found = execute_by(&Threads(threads), &maps, block, &membership).unwrap();
+            let found = execute_with(&Threads(threads), &maps, block, &membership).unwrap();
             prop_assert_eq!(&found, &expected);
             maps.take(block, &found);
         }

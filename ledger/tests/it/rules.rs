@@ -242,7 +242,9 @@ fn an_unsound_membership_is_refused() {
         let fault = rules::check_membership(&membership).unwrap_err().to_string();
         assert_eq!(fault, expected);
     };
-    check("the nodes are out of order or duplicated at `0`", &|m| m.nodes.swap(0, 1));
+    check("the nodes are out of order or duplicated at `0`", &|m| {
+        m.nodes.swap(0, 1)
+    });
     check("two nodes have the same key: `node-1`", &|m| {
         m.nodes[1].key = m.nodes[0].key;
     });
@@ -296,7 +298,7 @@ fn a_bad_transaction_is_named_by_its_place() {
             .unwrap();
     }
     let are_good = |blocks: &[&Block], proposers: &ProposerClaims| {
-        signature::verify_batch(&signatures::claims(blocks, proposers, |_| false).unwrap())
+        signature::verify_batch(&signatures::collect_signatures(blocks, proposers, |_| false).unwrap())
     };
     assert!(are_good(&[&first], &proposers));
     assert!(!are_good(&[&first, &second], &proposers));
@@ -306,11 +308,11 @@ fn a_bad_transaction_is_named_by_its_place() {
         .unwrap();
     assert!(!are_good(&[&first], &proposers));
     // Only who knows the very bytes may skip them.
-    signatures::check_unless(&[&first, &second], |tx| tx.bytes() == forged.bytes()).unwrap();
+    signatures::check_unverified(&[&first, &second], |tx| tx.bytes() == forged.bytes()).unwrap();
 
     let stranger = transaction(NetworkId(Hash::ZERO), 0, 1, TimeMs(0), vec![put("default", "k", "v")]);
     let third = next(&tip, transactions_of(vec![good(1), stranger]));
-    let bad = signatures::check_unless(&[&third], |_| true).unwrap_err();
+    let bad = signatures::check_unverified(&[&third], |_| true).unwrap_err();
     assert_eq!(
         (bad.height, bad.position, bad.fault),
         (Height(2), 1, TransactionFault::WrongNetwork)
@@ -415,7 +417,7 @@ fn a_change_goes_through_joint_and_final() {
     assert_eq!(finish(Term(1), &both, &before).unwrap_err().code(), "wrong_change");
     let rewritten = certificate(joint_block.header(), Term(1), &both);
     assert_eq!(
-        certificate::judge(&rewritten, tip.header(), tip.membership()),
+        certificate::verify(&rewritten, tip.header(), tip.membership()),
         Err(CertificateFault::WrongBlock)
     );
 
@@ -519,7 +521,7 @@ fn judged(view: u64, signed: &[u64], of: &ChainTip) -> bool {
             collected.signatures.extend(one.signatures);
         }
     }
-    certificate::judge(&collected, header, of.membership()).is_ok()
+    certificate::verify(&collected, header, of.membership()).is_ok()
 }
 
 proptest! {

@@ -460,7 +460,7 @@ fn records_of_meta_are_named() {
             raw.put(Family::Meta, name, &value);
         });
     }
-    let promise = schema::promise_key(Slot(1));
+    let promise = schema::peer_watermark_key(Slot(1));
     for name in [meta::VOTE, meta::COMMIT, meta::START, meta::SIGNED, &promise] {
         check("changed_record", name, &|raw| {
             raw.put(Family::Meta, name, &[0xff; 7]);

@@ -16,7 +16,7 @@ use quipu_ledger::operation::{Condition, Namespace, Version};
 use quipu_ledger::proof::Question;
 use quipu_ledger::prover::{AssembledProof, Reach};
 use quipu_ledger::receipt::Demands;
-use quipu_ledger::recovery::{RECOVERY_LEAP, RecoveryRequest, SignedRecovery};
+use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, SignedRecovery};
 use quipu_ledger::result::{Outcome, Reason, TransactionResult};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::state::{Digesting, StateKey};
@@ -343,7 +343,7 @@ fn recovery(blocks: &[Block]) -> Value {
     let mut body = membership_of(tip.recover(signed).unwrap());
     let signers = [(1, false, node_key(1)), (2, false, node_key(2))];
     body.certificate = Some(certificate(tip.header(), Term(3), &signers));
-    let (term, time) = (tip.header().term.plus(RECOVERY_LEAP), tip.header().time.plus(1000));
+    let (term, time) = (tip.header().term.plus(RECOVERY_TERM_JUMP), tip.header().time.plus(1000));
     let header = tip.next(term, time, Slot(2), tip.header().executed, &body);
     let block = rules::seal(header, body, &node_key(2)).unwrap();
     tip.check(&block).unwrap();

@@ -147,7 +147,7 @@ impl<T: Asked> RequestFile<T> {
             path: path.to_owned(),
             what,
         };
-        let failed = failed(path, "read");
+        let failed = io_error(path, "read");
         if fs::metadata(path).map_err(&failed)?.len() > MAX_FILE_BYTES {
             return Err(wrong("the file is too large for a request".to_owned()));
         }
@@ -196,7 +196,7 @@ impl<T: Asked> RequestFile<T> {
     /// # Errors
     /// If the file already exists or cannot be written.
     pub fn create(&self, path: &Path, words: &[String]) -> Result<(), RequestFileError> {
-        file::create(path, &self.text(words)).map_err(|error| not_written(path, "write", error))
+        file::create(path, &self.read_or_empty(words)).map_err(|error| write_error(path, "write", error))
     }
 
     /// Like [`Self::create`], but replaces an existing file.
@@ -204,10 +204,10 @@ impl<T: Asked> RequestFile<T> {
     /// # Errors
     /// If the file cannot be written.
     pub fn replace(&self, path: &Path, words: &[String]) -> Result<(), RequestFileError> {
-        file::replace(path, &self.text(words)).map_err(|error| not_written(path, "replace", error))
+        file::replace(path, &self.read_or_empty(words)).map_err(|error| write_error(path, "replace", error))
     }
 
-    fn text(&self, words: &[String]) -> String {
+    fn read_or_empty(&self, words: &[String]) -> String {
         let words: String = words.iter().map(|line| format!("# {line}\n")).collect();
         format!(
             "{}\n{words}block {}\nrequest {}\n",
@@ -218,15 +218,15 @@ impl<T: Asked> RequestFile<T> {
     }
 }
 
-fn not_written(path: &Path, action: &'static str, error: FileError) -> RequestFileError {
-    failed(path, action)(match error {
+fn write_error(path: &Path, action: &'static str, error: FileError) -> RequestFileError {
+    io_error(path, action)(match error {
         FileError::Io { source, .. } => source,
         FileError::Exists { .. } => io::Error::new(io::ErrorKind::AlreadyExists, "the file already exists"),
         other => io::Error::other(other),
     })
 }
 
-fn failed(path: &Path, action: &'static str) -> impl Fn(io::Error) -> RequestFileError {
+fn io_error(path: &Path, action: &'static str) -> impl Fn(io::Error) -> RequestFileError {
     move |source| RequestFileError::File {
         path: path.to_owned(),
         action,
@@ -280,9 +280,9 @@ mod tests {
         assert!(RequestFile::<SignedRequest>::read(&path).is_err());
         assert!(file.create(&path, &[]).is_err(), "nothing is written over");
         file.replace(&path, &[]).unwrap();
-        assert_eq!(fs::read_to_string(&path).unwrap(), file.text(&[]));
+        assert_eq!(fs::read_to_string(&path).unwrap(), file.read_or_empty(&[]));
 
-        let text = file.text(&[]);
+        let text = file.read_or_empty(&[]);
         let parse = |text: &str| RequestFile::<SignedRecovery>::parse(text).is_ok();
         assert!(parse(&text));
         // Every truncation, except of the final line feed, and every changed byte of the block must be rejected.

@@ -52,14 +52,14 @@ pub use self::known_network::KnownNetwork;
 pub use self::paging::{Listing, ReadError, ReadOptions};
 use self::remote_node::Node;
 use self::retry::Attempts;
-use self::router::{Router, Unanswered, after, come_back};
+use self::router::{Router, Unanswered, instant_after, return_to_leader_later};
 use crate::Contact;
 use crate::protocol::{Answer, AnyCall, Call, CloseCode, Rejection};
 use crate::transport::resolve::first_answer;
 use crate::transport::tls::Identity;
 
 /// Minimum interval between a request's attempts to follow a key rotation.
-const FOLLOW_AGAIN: Duration = Duration::from_secs(1);
+const KEY_ROTATION_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The address and identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,7 +175,7 @@ struct Inner {
     /// `None` for a client with fixed endpoints. Locked while a later membership is being fetched and verified.
     network: Option<tokio::sync::Mutex<KnownNetwork>>,
     /// Why the last attempt to follow a membership change failed.
-    not_followed: Mutex<Option<String>>,
+    key_rotation_error: Mutex<Option<String>>,
 }
 
 /// A request and its routing options.
@@ -186,7 +186,7 @@ struct Request<'a> {
     /// The transaction's id, if the request is a submission.
     transaction: Option<TransactionId>,
     /// Whether a *busy* response is returned to the caller instead of being retried.
-    takes_busy: bool,
+    returns_busy: bool,
 }
 
 impl<'a> Request<'a> {
@@ -195,7 +195,7 @@ impl<'a> Request<'a> {
             call,
             only,
             transaction: None,
-            takes_busy: false,
+            returns_busy: false,
         }
     }
 }
@@ -222,7 +222,7 @@ impl Client {
         settings: ClientSettings,
     ) -> Result<Self, ClientError> {
         Self::build(
-            contacts::routes(endpoints, contacts).collect(),
+            contacts::apply_contacts(endpoints, contacts).collect(),
             None,
             identity,
             settings,
@@ -254,7 +254,7 @@ impl Client {
         Ok(Self(Arc::new(Inner {
             router: RwLock::new(Arc::new(router)),
             network: network.map(tokio::sync::Mutex::new),
-            not_followed: Mutex::new(None),
+            key_rotation_error: Mutex::new(None),
         })))
     }
 
@@ -268,7 +268,9 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`] except `Unresolved`.
     pub async fn call(&self, call: Call, deadline: Duration) -> Result<Answer, ClientError> {
-        let answer = self.run(Request::new(&AnyCall::Base(call), None), deadline).await?;
+        let answer = self
+            .run_request(Request::new(&AnyCall::Base(call), None), deadline)
+            .await?;
         if let Answer::Status(status) = &answer {
             let router = self.router();
             if let Some(leader) = status.leader.and_then(|slot| router.position(slot)) {
@@ -284,7 +286,8 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`] except `Unresolved`.
     pub async fn call_node(&self, slot: Slot, call: Call, deadline: Duration) -> Result<Answer, ClientError> {
-        self.run(Request::new(&AnyCall::Base(call), Some(slot)), deadline).await
+        self.run_request(Request::new(&AnyCall::Base(call), Some(slot)), deadline)
+            .await
     }
 
     /// Returns the time of the newest certified block, verified from the genesis.
@@ -297,7 +300,7 @@ impl Client {
     pub async fn chain_time(&self, deadline: Duration) -> Option<TimeMs> {
         let network = self.0.network.as_ref()?.lock().await.clone();
         if network.has_certificates() {
-            let answer = self.call(network.proof_call(), deadline).await.ok()?;
+            let answer = self.call(network.proof_request(), deadline).await.ok()?;
             return network.verify(&answer).ok().map(|certified| certified.time);
         }
         match self.call(Call::Block { height: None }, deadline).await.ok()? {
@@ -347,7 +350,7 @@ impl Client {
     /// [`ClientError::Unresolved`] if a node may have accepted the transaction and its outcome is unknown. Any other
     /// error means that no node has accepted it through this call.
     pub async fn submit(&self, transaction: &SignedTransaction, deadline: Duration) -> Result<Answer, ClientError> {
-        self.send(transaction, deadline, false).await
+        self.send_transaction(transaction, deadline, false).await
     }
 
     /// Like [`Self::submit`], but returns a busy node's response at once, for callers that handle backpressure
@@ -359,7 +362,7 @@ impl Client {
     /// # Errors
     /// Like [`Self::submit`].
     pub async fn offer(&self, transaction: &SignedTransaction, deadline: Duration) -> Result<Answer, ClientError> {
-        self.send(transaction, deadline, true).await
+        self.send_transaction(transaction, deadline, true).await
     }
 
     /// Returns the milliseconds to wait if the client is throttling, in which case [`Self::offer`] would return *busy*
@@ -367,10 +370,13 @@ impl Client {
     #[must_use]
     pub fn busy(&self) -> Option<u64> {
         let router = self.router();
-        router.nodes.get(router.preferred.load(Ordering::Relaxed))?.busy()
+        router
+            .nodes
+            .get(router.preferred.load(Ordering::Relaxed))?
+            .throttle_delay_ms()
     }
 
-    async fn send(
+    async fn send_transaction(
         &self,
         transaction: &SignedTransaction,
         deadline: Duration,
@@ -384,13 +390,13 @@ impl Client {
         });
         let request = Request {
             transaction: Some(transaction.id()),
-            takes_busy,
+            returns_busy: takes_busy,
             ..Request::new(&call, None)
         };
-        let answer = self.run(request, deadline).await;
+        let answer = self.run_request(request, deadline).await;
         let router = self.router();
         if router.strayed.swap(false, Ordering::Relaxed) {
-            tokio::spawn(come_back(Arc::downgrade(&router)));
+            tokio::spawn(return_to_leader_later(Arc::downgrade(&router)));
         }
         answer
     }
@@ -399,7 +405,7 @@ impl Client {
     pub async fn close(&self) {
         let router = self.router();
         for node in &router.nodes {
-            node.forget();
+            node.disconnect();
         }
         router.dialler.close().await;
     }
@@ -410,8 +416,8 @@ impl Client {
 
     /// Runs a request. If a node presents an unexpected key, tries to update the membership and continues with its
     /// nodes.
-    async fn run(&self, request: Request<'_>, deadline: Duration) -> Result<Answer, ClientError> {
-        let until = after(deadline);
+    async fn run_request(&self, request: Request<'_>, deadline: Duration) -> Result<Answer, ClientError> {
+        let until = instant_after(deadline);
         let (mut taken, mut follow_from) = (false, self.0.network.as_ref().map(|_| Instant::now()));
         loop {
             let router = self.router();
@@ -422,47 +428,53 @@ impl Client {
             let only = only.transpose()?;
             let nodes = only.map_or(router.nodes.as_slice(), std::slice::from_ref);
             let attempts = Attempts::new(nodes.iter().map(|node| &node.endpoint), request.transaction);
-            let mut attempts = attempts.taking_busy(request.takes_busy).continuing(taken);
+            let mut attempts = attempts
+                .with_return_busy(request.returns_busy)
+                .with_maybe_accepted(taken);
             loop {
                 let result = match only {
                     Some(node) => {
                         router
-                            .at_one(node, request.call, &mut attempts, until, follow_from)
+                            .call_single_node(node, request.call, &mut attempts, until, follow_from)
                             .await
                     }
-                    None => router.in_turn(request.call, &mut attempts, until, follow_from).await,
+                    None => {
+                        router
+                            .call_with_failover(request.call, &mut attempts, until, follow_from)
+                            .await
+                    }
                 };
                 match result {
                     Ok(answer) => return Ok(answer),
                     Err(Unanswered::GaveUp) => return self.give_up(attempts, router.key),
                     Err(Unanswered::KeysChanged) => {}
                 }
-                if Box::pin(timeout_at(until, self.follow(&router))).await == Ok(true) {
+                if Box::pin(timeout_at(until, self.follow_key_rotation(&router))).await == Ok(true) {
                     break;
                 }
-                follow_from = Some(after(FOLLOW_AGAIN));
+                follow_from = Some(instant_after(KEY_ROTATION_RETRY_INTERVAL));
             }
-            taken = attempts.is_taken();
+            taken = attempts.is_maybe_accepted();
         }
     }
 
     fn give_up(&self, mut attempts: Attempts<'_>, key: PublicKey) -> Result<Answer, ClientError> {
-        if let Some(reason) = &*self.0.not_followed.lock().unwrap_or_else(PoisonError::into_inner) {
-            attempts.explain_other_keys(reason);
+        if let Some(reason) = &*self.0.key_rotation_error.lock().unwrap_or_else(PoisonError::into_inner) {
+            attempts.explain_key_mismatches(reason);
         }
         attempts.give_up(key)
     }
 
     /// Asks the nodes that presented an unexpected key to prove a later membership. Returns whether `outdated` was
     /// replaced.
-    async fn follow(&self, outdated: &Arc<Router>) -> bool {
+    async fn follow_key_rotation(&self, outdated: &Arc<Router>) -> bool {
         let Some(network) = &self.0.network else { return false };
         let mut network = network.lock().await;
         if !Arc::ptr_eq(outdated, &self.router()) {
             return true;
         }
         let router = |nodes| Router::new(nodes, Arc::clone(&outdated.dialler), outdated.key);
-        for (address, key) in outdated.take_other_keys() {
+        for (address, key) in outdated.take_key_mismatches() {
             let (slot, name, address) = (Slot::ZERO, "the node".to_owned(), address.to_string());
             let stranger = Node::new(
                 Endpoint {
@@ -474,9 +486,9 @@ impl Client {
                 Vec::new(),
             );
             let Ok(stranger) = router(vec![stranger]) else { continue };
-            let learned = network.learn(&stranger).await;
+            let learned = network.update_membership(&stranger).await;
             let learned = learned.and_then(|()| router(network.nodes()).map_err(|error| error.to_string()));
-            *self.0.not_followed.lock().unwrap_or_else(PoisonError::into_inner) = learned.as_ref().err().cloned();
+            *self.0.key_rotation_error.lock().unwrap_or_else(PoisonError::into_inner) = learned.as_ref().err().cloned();
             if let Ok(learned) = learned {
                 *self.0.router.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(learned);
                 return true;

@@ -38,9 +38,9 @@ pub const MAX_REQUEST_BYTES: usize = 512 * 1024;
 /// Maximum length of a response frame, in bytes.
 pub const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum number of pending requests on one connection. A node responds to further ones with *busy*.
-pub const MAX_WAITING_REQUESTS: usize = 4096;
+pub const MAX_PENDING_REQUESTS: usize = 4096;
 /// Version of [`NodeMetrics`]. It is incremented when a field or a stage changes its meaning.
-pub const MEASURES_VERSION: u16 = 2;
+pub const NODE_METRICS_VERSION: u16 = 2;
 /// Maximum number of entries in one page of a scan or a history.
 pub const MAX_PAGE_ENTRIES: u32 = 1000;
 /// A reserved id for [`RequestBody::Prove`]. It requests an encoded proof of the newest certified block and its

@@ -74,9 +74,9 @@ impl Ledger {
         proposers
             .push(self.tip.membership(), block.header(), block.hash(), signature)
             .unwrap();
-        let claims = signatures::claims(&[&block], &proposers, |_| false).unwrap();
+        let claims = signatures::collect_signatures(&[&block], &proposers, |_| false).unwrap();
         assert!(verify_batch(&claims));
-        self.tip = self.tip.check_signed(&block, &NoAncestors).unwrap();
+        self.tip = self.tip.check_except_signature(&block, &NoAncestors).unwrap();
         block
     }
 

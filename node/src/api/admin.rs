@@ -40,18 +40,18 @@ use crate::config::{Operations, Proxy};
 use crate::telemetry::logging::{LogFilter, MAX_FILTER_BYTES};
 
 /// Maximum number of concurrent connections. One client address may use half of them.
-const CONNECTIONS: usize = 128;
+const MAX_CONNECTIONS: usize = 128;
 /// Maximum number of requests per second from one client address.
-const REQUESTS: u32 = 100;
+const MAX_REQUESTS_PER_SECOND: u32 = 100;
 
-const NOTHING: Kind = (
+const ROUTE_NOT_FOUND: Kind = (
     "no_route",
     StatusCode::NOT_FOUND,
     "The route does not exist",
     "this server has /livez, /readyz, /version, /metrics and /log; the ledger API is at the address under \
      [http]",
 );
-const NO_FILTER: Kind = (
+const INVALID_LOG_FILTER: Kind = (
     "log_filter",
     StatusCode::BAD_REQUEST,
     "Invalid log filter",
@@ -95,12 +95,12 @@ impl Server {
             return Ok(None);
         };
         let credentials = credentials.map_or_else(|| Credentials::load(dir, &settings), Ok)?;
-        let (address, listener) = http::open(settings.listen)?;
+        let (address, listener) = http::bind_listener(settings.listen)?;
         let known = Known {
             health,
             logs,
             guard: Arc::new(Guard::new(&settings, credentials.clone())),
-            visitors: Arc::new(Visitors::new(CONNECTIONS, REQUESTS)),
+            visitors: Arc::new(Visitors::new(MAX_CONNECTIONS, MAX_REQUESTS_PER_SECOND)),
         };
         let (stop, stopped) = watch::channel(false);
         let site = listener::Site {
@@ -126,39 +126,39 @@ impl Server {
 
 fn routes(known: Known) -> Router {
     Router::new()
-        .route("/livez", get(alive))
-        .route("/readyz", get(ready))
+        .route("/livez", get(livez))
+        .route("/readyz", get(readyz))
         .route("/version", get(version))
         .route("/metrics", get(metrics))
-        .route("/log", get(filter).put(set_filter))
-        .fallback(nothing)
+        .route("/log", get(get_filter).put(set_filter))
+        .fallback(not_found)
         .method_not_allowed_fallback(http::wrong_method)
-        .layer(from_fn_with_state(known.clone(), in_time))
+        .layer(from_fn_with_state(known.clone(), rate_limit))
         .with_state(known)
 }
 
-async fn nothing() -> Problem {
-    Problem::new(NOTHING, "this is the admin server, not the ledger API")
+async fn not_found() -> Problem {
+    Problem::new(ROUTE_NOT_FOUND, "this is the admin server, not the ledger API")
 }
 
 /// Middleware that applies the per-address rate limit before any handler runs.
-async fn in_time(State(known): State<Known>, visitor: Visitor, request: Request, next: Next) -> Response {
-    match known.visitors.count(visitor) {
+async fn rate_limit(State(known): State<Known>, visitor: Visitor, request: Request, next: Next) -> Response {
+    match known.visitors.check_rate(visitor) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     }
 }
 
-async fn alive(State(known): State<Known>) -> Response {
-    verdict("alive", known.health.alive(), &[])
+async fn livez(State(known): State<Known>) -> Response {
+    health_response("alive", known.health.alive(), &[])
 }
 
-async fn ready(State(known): State<Known>) -> Response {
-    verdict("ready", known.health.ready().await, &known.health.warnings())
+async fn readyz(State(known): State<Known>) -> Response {
+    health_response("ready", known.health.ready().await, &known.health.warnings())
 }
 
 /// Builds a health response: 200, or 503 with the failing check and its reason in the JSON body.
-fn verdict(question: &str, answer: Result<(), Failing>, warnings: &[Failing]) -> Response {
+fn health_response(question: &str, answer: Result<(), Failing>, warnings: &[Failing]) -> Response {
     let (status, mut answer) = match answer {
         Ok(()) => (StatusCode::OK, json!({question: true})),
         Err(Failing { part, reason }) => {
@@ -170,10 +170,10 @@ fn verdict(question: &str, answer: Result<(), Failing>, warnings: &[Failing]) ->
         let warning = |Failing { part, reason }: &Failing| json!({"part": part, "reason": reason});
         answer.insert("warnings".to_owned(), warnings.iter().map(warning).collect());
     }
-    told(status, &answer)
+    json_response(status, &answer)
 }
 
-fn told(status: StatusCode, answer: &Value) -> Response {
+fn json_response(status: StatusCode, answer: &Value) -> Response {
     (status, [(header::CONTENT_TYPE, "application/json")], answer.to_string()).into_response()
 }
 
@@ -183,35 +183,35 @@ async fn version() -> Response {
         "version": env!("CARGO_PKG_VERSION"),
         "store_format": FORMAT_VERSION,
     });
-    told(StatusCode::OK, &version)
+    json_response(StatusCode::OK, &version)
 }
 
 async fn metrics(State(known): State<Known>) -> Result<Response, Problem> {
     let ready = known.health.ready().await;
     // Collecting metrics reads files and queries RocksDB, which must not block the network threads.
-    let written = tokio::task::spawn_blocking(move || metrics::write(&known.health, &ready)).await;
+    let written = tokio::task::spawn_blocking(move || metrics::render(&known.health, &ready)).await;
     let failed = |error: String| Problem::new(INTERNAL, error);
     let text = written.map_err(|error| failed(error.to_string()))?;
     let text = text.map_err(|error| failed(error.to_string()))?;
     Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
 }
 
-async fn filter(State(known): State<Known>) -> Response {
-    told(StatusCode::OK, &json!({"filter": known.logs.now()}))
+async fn get_filter(State(known): State<Known>) -> Response {
+    json_response(StatusCode::OK, &json!({"filter": known.logs.current()}))
 }
 
 async fn set_filter(State(known): State<Known>, visitor: Visitor, request: Request) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
-    let who = known.guard.may_change(visitor, &head)?;
-    let text = read(body).await?;
-    let before = known.logs.now();
+    let who = known.guard.authorise_write(visitor, &head)?;
+    let text = read_filter_body(body).await?;
+    let before = known.logs.current();
     let set = known.logs.set(text.trim());
-    set.map_err(|error| Problem::new(NO_FILTER, error.to_string()))?;
-    tracing::warn!(who, before, now = known.logs.now(), "log filter changed");
-    Ok(filter(State(known)).await)
+    set.map_err(|error| Problem::new(INVALID_LOG_FILTER, error.to_string()))?;
+    tracing::warn!(who, before, now = known.logs.current(), "log filter changed");
+    Ok(get_filter(State(known)).await)
 }
 
-async fn read(body: Body) -> Result<String, Problem> {
+async fn read_filter_body(body: Body) -> Result<String, Problem> {
     let bytes = body::read_with(body, MAX_FILTER_BYTES, |_| Ok(())).await?;
-    String::from_utf8(bytes).map_err(|error| Problem::new(NO_FILTER, error.to_string()))
+    String::from_utf8(bytes).map_err(|error| Problem::new(INVALID_LOG_FILTER, error.to_string()))
 }

@@ -61,25 +61,25 @@ use self::problem::{Problem, WRONG_METHOD};
 use self::rate_limit::Visitors;
 use self::routes::network::Neighbours;
 use self::subscriptions::Feed;
-pub(crate) use self::tls::acceptor;
+pub(crate) use self::tls::load_tls_acceptor;
 use crate::api::service::ClientService;
 use crate::config::Proxy;
 use crate::config::http::Settings;
 
 /// Worker threads of the HTTP runtime.
-const THREADS: usize = 2;
+const WORKER_THREADS: usize = 2;
 /// Maximum number of blocking threads. It bounds the requests that wait for the disk at the same time.
-const STAND_INS: usize = 16;
+const MAX_BLOCKING_THREADS: usize = 16;
 /// The `nice` increment of the HTTP threads.
-const YIELDING: i32 = 5;
+const NICENESS: i32 = 5;
 /// The TCP listen backlog.
 const BACKLOG: u32 = 1024;
 /// How long a request waits for the certificate that its proof needs, and the polling interval. A certificate is
 /// normally complete and stored soon after its block.
-const PROOF_WAIT: Duration = Duration::from_secs(1);
-const PROOF_PAUSE: Duration = Duration::from_millis(20);
+const PROOF_TIMEOUT: Duration = Duration::from_secs(1);
+const PROOF_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a browser may cache a CORS preflight response.
-const CORS_AGE: Duration = Duration::from_secs(600);
+const CORS_MAX_AGE: Duration = Duration::from_secs(600);
 
 /// Why an HTTP listener could not start.
 #[derive(Debug, thiserror::Error)]
@@ -124,15 +124,15 @@ struct Api(Arc<Parts>);
 
 struct Parts {
     about: About,
-    guard: Guard,
-    visitors: Arc<Visitors>,
+    access: Guard,
+    limits: Arc<Visitors>,
     service: Arc<ClientService>,
-    chain: Chain,
-    feed: Arc<Feed>,
-    neighbours: Neighbours,
+    blocks: Chain,
+    subscriptions: Arc<Feed>,
+    peer_statuses: Neighbours,
     hashes: Hashes,
     /// A single permit for long scans of the chain, so that they run one at a time.
-    searches: Semaphore,
+    scan_permit: Semaphore,
 }
 
 impl Deref for Api {
@@ -145,16 +145,16 @@ impl Deref for Api {
 
 impl Api {
     fn new(settings: &Settings, credentials: Credentials, about: About, service: Arc<ClientService>) -> Self {
-        let visitors = Visitors::new(most_connections(settings.max_connections), settings.requests_per_second);
+        let visitors = Visitors::new(connection_limit(settings.max_connections), settings.requests_per_second);
         let executed = *service.status.watch_executed().borrow();
         Self(Arc::new(Parts {
-            guard: Guard::new(settings, credentials),
-            visitors: Arc::new(visitors),
-            chain: Chain::new(Arc::clone(&service)),
-            feed: Arc::new(Feed::new(executed)),
-            neighbours: Neighbours::new(about.key.clone()),
+            access: Guard::new(settings, credentials),
+            limits: Arc::new(visitors),
+            blocks: Chain::new(Arc::clone(&service)),
+            subscriptions: Arc::new(Feed::new(executed)),
+            peer_statuses: Neighbours::new(about.key.clone()),
             hashes: Hashes::default(),
-            searches: Semaphore::new(1),
+            scan_permit: Semaphore::new(1),
             about,
             service,
         }))
@@ -162,7 +162,7 @@ impl Api {
 
     /// Sends a request to the client service, and converts `Unavailable` into a problem.
     async fn call(&self, call: Call) -> Result<Answer, Problem> {
-        match self.service.answer(call).await {
+        match self.service.handle_request(call).await {
             Answer::Unavailable(unavailable) => Err(unavailable.into()),
             answer => Ok(answer),
         }
@@ -173,7 +173,9 @@ impl Api {
         let begun = Instant::now();
         loop {
             match self.call(call.clone()).await? {
-                Answer::NotCertified if begun.elapsed() < PROOF_WAIT => tokio::time::sleep(PROOF_PAUSE).await,
+                Answer::NotCertified if begun.elapsed() < PROOF_TIMEOUT => {
+                    tokio::time::sleep(PROOF_POLL_INTERVAL).await
+                }
                 answer => return Ok(answer),
             }
         }
@@ -214,15 +216,15 @@ impl Http {
     ) -> Result<Self, HttpError> {
         let credentials = credentials.map_or_else(|| Credentials::load(dir, settings), Ok)?;
         let runtime = Builder::new_multi_thread()
-            .worker_threads(THREADS)
-            .max_blocking_threads(STAND_INS)
+            .worker_threads(WORKER_THREADS)
+            .max_blocking_threads(MAX_BLOCKING_THREADS)
             .thread_name("http")
-            .on_thread_start(yield_to_others)
+            .on_thread_start(lower_thread_priority)
             .enable_all()
             .build()
             .map_err(HttpError::Threads)?;
         let context = runtime.enter();
-        let (address, listener) = match open(settings.listen) {
+        let (address, listener) = match bind_listener(settings.listen) {
             Ok(opened) => opened,
             Err(error) => {
                 drop(context);
@@ -232,12 +234,12 @@ impl Http {
         };
         let api = Api::new(settings, credentials.clone(), about, service);
         let (stop, stopped) = watch::channel(false);
-        let feed = Arc::clone(&api.feed);
+        let feed = Arc::clone(&api.subscriptions);
         runtime.spawn(Feed::run(api.clone()));
         let site = listener::Site {
             credentials,
             proxy,
-            visitors: Arc::clone(&api.visitors),
+            visitors: Arc::clone(&api.limits),
             router: router(settings, &api),
         };
         let serving = runtime.spawn(listener::serve(listener, site, stopped));
@@ -274,7 +276,7 @@ impl Drop for Http {
 }
 
 /// Caps the connection limit at half of the open-file limit. If the store cannot open a file, the node halts.
-fn most_connections(wanted: usize) -> usize {
+fn connection_limit(wanted: usize) -> usize {
     let files = rustix::process::getrlimit(Resource::Nofile).current;
     let half = files.map_or(wanted, |files| usize::try_from(files / 2).unwrap_or(wanted));
     if half < wanted {
@@ -287,13 +289,13 @@ fn most_connections(wanted: usize) -> usize {
     wanted.min(half)
 }
 
-fn yield_to_others() {
+fn lower_thread_priority() {
     // Best effort: if this fails, the thread keeps its normal priority.
-    let _niceness = rustix::process::nice(YIELDING);
+    let _niceness = rustix::process::nice(NICENESS);
 }
 
 /// Binds a TCP listener. Also returns the bound address, which differs from `address` if its port is 0.
-pub(crate) fn open(address: SocketAddr) -> Result<(SocketAddr, TcpListener), HttpError> {
+pub(crate) fn bind_listener(address: SocketAddr) -> Result<(SocketAddr, TcpListener), HttpError> {
     let opened = || {
         let socket = if address.is_ipv4() {
             TcpSocket::new_v4()
@@ -330,14 +332,14 @@ fn router(settings: &Settings, api: &Api) -> Router {
         .route("/v1/nodes", get(routes::network::nodes))
         .route("/v1/status", get(routes::network::status))
         .route("/v1/events", get(routes::events::follow))
-        .route_layer(from_fn_with_state(api.clone(), auth::members));
+        .route_layer(from_fn_with_state(api.clone(), auth::require_token));
     let router = ledger
         .route("/login", post(routes::login::log_in))
         .route("/logout", post(routes::login::log_out))
         .route("/openapi.json", get(openapi::serve))
         .method_not_allowed_fallback(wrong_method)
         .fallback(routes::explorer::serve);
-    let router = router.layer(from_fn_with_state(api.clone(), auth::every));
+    let router = router.layer(from_fn_with_state(api.clone(), auth::check_request));
     // CORS is the outermost layer, so that an allowed origin can also read error responses.
     let router = if settings.origins.is_empty() {
         router
@@ -364,5 +366,5 @@ fn cors(settings: &Settings) -> CorsLayer {
         .allow_methods([Method::GET, Method::POST])
         .allow_headers([header::AUTHORIZATION, header::CONTENT_TYPE, header::ACCEPT, last_event])
         .expose_headers(notes.into_iter().chain([header::RETRY_AFTER]).collect::<Vec<_>>())
-        .max_age(CORS_AGE)
+        .max_age(CORS_MAX_AGE)
 }

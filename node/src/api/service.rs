@@ -16,13 +16,13 @@ use crossbeam_channel::Sender;
 use quipu_client::protocol::metrics::Usage;
 use quipu_client::protocol::{
     Answer, Call, ChangeRefusal, Consistency, Entry, ExtendedCall, MAX_PAGE_ENTRIES, MAX_REQUEST_BYTES,
-    MAX_RESPONSE_BYTES, MEASURES_VERSION, Measures, Supply, SupplyCall, Unavailable, VersionEntry,
+    MAX_RESPONSE_BYTES, Measures, NODE_METRICS_VERSION, Supply, SupplyCall, Unavailable, VersionEntry,
 };
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
-use quipu_ledger::limits::RUN_BYTES;
+use quipu_ledger::limits::BLOCK_BATCH_BYTES;
 use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::prover::Reach;
@@ -34,7 +34,7 @@ use tokio::sync::oneshot;
 use crate::backup::Backups;
 use crate::clock;
 use crate::inbox::RunEvent;
-use crate::limits::AWAIT_WAIT;
+use crate::limits::LONG_POLL_TIMEOUT;
 use crate::membership::Members;
 use crate::mempool::admission;
 use crate::mempool::ingress::Door;
@@ -73,8 +73,8 @@ pub struct ClientService {
 
 impl CallHandler for ClientService {
     fn submit(&self, caller: PublicKey, transaction: Vec<u8>, reply: Reply) {
-        match self.takes_none() {
-            Some(unavailable) => reply.give(Answer::Unavailable(unavailable)),
+        match self.unavailable_reason() {
+            Some(unavailable) => reply.respond(Answer::Unavailable(unavailable)),
             None => self.door.offer(caller, transaction, reply),
         }
     }
@@ -82,17 +82,17 @@ impl CallHandler for ClientService {
     fn call(&self, caller: PublicKey, call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
         match call {
             Call::Transfer { to } => {
-                let answer = self.transfer(caller, to);
+                let answer = self.on_transfer_request(caller, to);
                 Box::pin(std::future::ready(answer))
             }
             Call::Backup { id } => Box::pin(self.backups.answer(caller, id)),
-            Call::Supply(wanted) => Box::pin(self.supply(caller, wanted)),
-            call => Box::pin(self.answer(call)),
+            Call::Supply(wanted) => Box::pin(self.on_sync_request(caller, wanted)),
+            call => Box::pin(self.handle_request(call)),
         }
     }
 
     fn call_extended(&self, _: PublicKey, call: ExtendedCall) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
-        Box::pin(self.answer_extended(call))
+        Box::pin(self.handle_extended_request(call))
     }
 }
 
@@ -100,25 +100,25 @@ impl ClientService {
     /// Submits a transaction that arrived over HTTP. An HTTP client has no key, so its IP address identifies it for
     /// quotas.
     pub(crate) fn submit_from(&self, address: IpAddr, transaction: Vec<u8>, reply: Reply) {
-        match (self.takes_none(), self.own_key()) {
+        match (self.unavailable_reason(), self.own_key()) {
             (None, Some(own)) => self.door.offer_from(address, own, transaction, reply),
             (unavailable, _) => {
-                reply.give(Answer::Unavailable(unavailable.unwrap_or(Unavailable::NotAMember)));
+                reply.respond(Answer::Unavailable(unavailable.unwrap_or(Unavailable::NotAMember)));
             }
         }
     }
 
     /// Why this node cannot accept transactions now, if it cannot.
-    fn takes_none(&self) -> Option<Unavailable> {
+    fn unavailable_reason(&self) -> Option<Unavailable> {
         // With a full disk, this node would not receive the block with the transaction, so it could not respond.
         let full = self.status.disk_full().map(|node| Unavailable::DiskFull { node });
-        full.or_else(|| self.no_member())
+        full.or_else(|| self.not_a_member_error())
     }
 
     /// Serves a request that does not depend on the caller's identity.
-    pub(crate) async fn answer(&self, call: Call) -> Answer {
+    pub(crate) async fn handle_request(&self, call: Call) -> Answer {
         if !matches!(call, Call::Status | Call::Measures)
-            && let Some(unavailable) = self.no_member()
+            && let Some(unavailable) = self.not_a_member_error()
         {
             return Answer::Unavailable(unavailable);
         }
@@ -126,8 +126,8 @@ impl ClientService {
             Call::Submit { .. } | Call::Backup { .. } | Call::Transfer { .. } | Call::Supply(_) => Answer::Unavailable(
                 Unavailable::Invalid("this request type is not supported on this path".to_owned()),
             ),
-            Call::Lookup { id, expires_at } => self.find(|| self.lookup(id, expires_at)).await,
-            Call::Prove { id, newest, since } => self.find(|| self.prove(id, Reach { newest, since })).await,
+            Call::Lookup { id, expires_at } => self.serve_lookup(|| self.lookup(id, expires_at)).await,
+            Call::Prove { id, newest, since } => self.serve_lookup(|| self.prove(id, Reach { newest, since })).await,
             Call::ProveState {
                 question,
                 at,
@@ -135,7 +135,7 @@ impl ClientService {
                 limit,
                 consistency,
             } => {
-                self.read(consistency, || self.prove_state(question, at, since, limit))
+                self.serve_read(consistency, || self.prove_state(question, at, since, limit))
                     .await
             }
             Call::Get {
@@ -143,7 +143,10 @@ impl ClientService {
                 key,
                 at,
                 consistency,
-            } => self.confirmed(consistency, || self.get(&namespace, &key, at)).await,
+            } => {
+                self.confirm_and_serve(consistency, || self.get(&namespace, &key, at))
+                    .await
+            }
             Call::Scan {
                 namespace,
                 prefix,
@@ -153,7 +156,7 @@ impl ClientService {
                 consistency,
             } => {
                 let range = KeyRange::new(namespace, prefix);
-                self.read(consistency, || self.scan(&range, after.as_ref(), at, limit))
+                self.serve_read(consistency, || self.scan(&range, after.as_ref(), at, limit))
                     .await
             }
             Call::History {
@@ -163,31 +166,31 @@ impl ClientService {
                 limit,
                 consistency,
             } => {
-                self.read(consistency, || self.history(&namespace, &key, after, limit))
+                self.serve_read(consistency, || self.history(&namespace, &key, after, limit))
                     .await
             }
-            Call::Block { height } => self.served(|| self.block(height)),
+            Call::Block { height } => self.serve_from_store(|| self.block(height)),
             Call::Await { after } => {
                 let mut executed = self.status.watch_executed();
-                let _ = tokio::time::timeout(AWAIT_WAIT, executed.wait_for(|height| *height > after)).await;
-                self.served(|| self.block(None))
+                let _ = tokio::time::timeout(LONG_POLL_TIMEOUT, executed.wait_for(|height| *height > after)).await;
+                self.serve_from_store(|| self.block(None))
             }
             Call::AwaitCertified { height } => {
                 let mut certified = self.status.watch_certified();
-                let _ = tokio::time::timeout(AWAIT_WAIT, certified.wait_for(|newest| *newest >= height)).await;
+                let _ = tokio::time::timeout(LONG_POLL_TIMEOUT, certified.wait_for(|newest| *newest >= height)).await;
                 let height = *certified.borrow();
                 Answer::Certified { height }
             }
-            Call::Membership => self.read(Consistency::Linearizable, || self.membership()).await,
-            Call::Change { request } => self.change(request).await,
+            Call::Membership => self.serve_read(Consistency::Linearizable, || self.membership()).await,
+            Call::Change { request } => self.on_change_request(request).await,
             Call::Status => Answer::Status(Box::new(self.status.get())),
-            Call::Measures => Answer::Measures(Box::new(self.measures())),
+            Call::Measures => Answer::Measures(Box::new(self.node_metrics())),
         }
     }
 
     /// Serves state-sync data. That is expensive, so only nodes may request it. Any client may request headers, with
     /// which it can check what the network has committed.
-    async fn supply(&self, caller: PublicKey, wanted: SupplyCall) -> Answer {
+    async fn on_sync_request(&self, caller: PublicKey, wanted: SupplyCall) -> Answer {
         let membership = self.members.now();
         let mut nodes = membership.nodes.iter().chain(&membership.outgoing);
         if !matches!(wanted, SupplyCall::Headers { .. }) && !nodes.any(|node| node.key == caller) {
@@ -196,19 +199,19 @@ impl ClientService {
         match wanted {
             SupplyCall::Image => self.images.answer(None).await,
             SupplyCall::Chunk { hash } => self.images.answer(Some(hash)).await,
-            SupplyCall::Headers { first } => self.served(|| {
+            SupplyCall::Headers { first } => self.serve_from_store(|| {
                 let run = self.store.header_run(first)?;
                 Ok(Answer::Supply(Supply::Headers(run.map(Box::new))))
             }),
-            SupplyCall::Blocks { first, last } => self.served(|| {
-                let past = self.store.past(first, last, RUN_BYTES)?;
+            SupplyCall::Blocks { first, last } => self.serve_from_store(|| {
+                let past = self.store.backfill_blocks(first, last, BLOCK_BATCH_BYTES)?;
                 Ok(Answer::Supply(Supply::Blocks(past)))
             }),
         }
     }
 
     /// Forwards a membership change to the event loop. Any client may send one, because its signatures authorise it.
-    async fn change(&self, request: Vec<u8>) -> Answer {
+    async fn on_change_request(&self, request: Vec<u8>) -> Answer {
         if !self.status.leads() {
             return Answer::Unavailable(Unavailable::NotLeader);
         }
@@ -235,7 +238,7 @@ impl ClientService {
         }
     }
 
-    fn transfer(&self, caller: PublicKey, to: Option<Slot>) -> Answer {
+    fn on_transfer_request(&self, caller: PublicKey, to: Option<Slot>) -> Answer {
         let membership = self.members.now();
         let administers = membership.organisations.iter().any(|listed| listed.key == caller);
         let refused = if !administers {
@@ -260,13 +263,13 @@ impl ClientService {
 
     /// The error to return if this node is not in the membership. Such a node receives no new blocks, so its data is
     /// stale.
-    fn no_member(&self) -> Option<Unavailable> {
+    fn not_a_member_error(&self) -> Option<Unavailable> {
         self.own_key().is_none().then_some(Unavailable::NotAMember)
     }
 
-    fn measures(&self) -> Measures {
+    fn node_metrics(&self) -> Measures {
         Measures {
-            version: MEASURES_VERSION,
+            version: NODE_METRICS_VERSION,
             slot: self.status.slot(),
             now: clock::wall(),
             usage: Usage::now(),
@@ -277,21 +280,22 @@ impl ClientService {
     /// Runs a transaction lookup. A definite result (executed, or expired) is returned at once. A negative result is
     /// repeated as a linearizable read, because this node may lag, for example while it re-executes blocks after a
     /// restart.
-    async fn find(&self, look: impl Fn() -> Result<Answer, StoreError>) -> Answer {
-        match self.served(&look) {
-            Answer::Possible { .. } | Answer::NotFound { .. } => self.read(Consistency::Linearizable, look).await,
+    async fn serve_lookup(&self, look: impl Fn() -> Result<Answer, StoreError>) -> Answer {
+        match self.serve_from_store(&look) {
+            Answer::Possible { .. } | Answer::NotFound { .. } => self.serve_read(Consistency::Linearizable, look).await,
             certain => certain,
         }
     }
 
     /// Serves a store read at the given consistency level.
-    async fn read(&self, consistency: Consistency, read: impl FnOnce() -> Result<Answer, StoreError>) -> Answer {
-        self.confirmed(consistency, || self.served(read)).await
+    async fn serve_read(&self, consistency: Consistency, read: impl FnOnce() -> Result<Answer, StoreError>) -> Answer {
+        self.confirm_and_serve(consistency, || self.serve_from_store(read))
+            .await
     }
 
-    async fn confirmed(&self, consistency: Consistency, serve: impl FnOnce() -> Answer) -> Answer {
+    async fn confirm_and_serve(&self, consistency: Consistency, serve: impl FnOnce() -> Answer) -> Answer {
         let begun = Instant::now();
-        match self.confirm(consistency).await {
+        match self.confirm_read(consistency).await {
             Ok(()) => {
                 let confirmed = Instant::now();
                 let waited = confirmed.saturating_duration_since(begun);
@@ -306,7 +310,7 @@ impl ClientService {
 
     /// For a linearizable read, waits until this node has executed everything that was committed when the request
     /// arrived.
-    pub(crate) async fn confirm(&self, consistency: Consistency) -> Result<(), Unavailable> {
+    pub(crate) async fn confirm_read(&self, consistency: Consistency) -> Result<(), Unavailable> {
         if consistency == Consistency::Local {
             return Ok(());
         }
@@ -325,19 +329,19 @@ impl ClientService {
         }
     }
 
-    fn served(&self, read: impl FnOnce() -> Result<Answer, StoreError>) -> Answer {
-        self.look(read).unwrap_or_else(Answer::Unavailable)
+    fn serve_from_store(&self, read: impl FnOnce() -> Result<Answer, StoreError>) -> Answer {
+        self.read_store(read).unwrap_or_else(Answer::Unavailable)
     }
 
     /// Reads from the local store without confirming freshness, and reports any corruption for repair.
-    pub(crate) fn look<T>(&self, read: impl FnOnce() -> Result<T, StoreError>) -> Result<T, Unavailable> {
+    pub(crate) fn read_store<T>(&self, read: impl FnOnce() -> Result<T, StoreError>) -> Result<T, Unavailable> {
         // The read may block on the disk, so let another thread take over this worker's other tasks.
         tokio::task::block_in_place(read).map_err(|error| {
             if let StoreError::NotHere { from, .. } = error {
                 return Unavailable::NotKnownHere { from };
             }
             tracing::error!(%error, "store read failed");
-            self.damages.tell(&error);
+            self.damages.report(&error);
             Unavailable::Store(error.to_string())
         })
     }
@@ -347,7 +351,7 @@ impl ClientService {
         if let Some(recent) = self.status.recent(height) {
             return Ok(Some(recent));
         }
-        self.look(|| {
+        self.read_store(|| {
             let view = self.store.view()?;
             if height > view.height() {
                 return Ok(None);
@@ -360,7 +364,7 @@ impl ClientService {
     fn lookup(&self, id: TransactionId, expires_at: Option<TimeMs>) -> Result<Answer, StoreError> {
         let view = self.store.view()?;
         let height = view.height();
-        if let Some(receipt) = admission::find(&self.store, id)? {
+        if let Some(receipt) = admission::find_transaction_status(&self.store, id)? {
             return Ok(Answer::Executed(receipt));
         }
         let Some(expires_at) = expires_at else {
@@ -384,16 +388,16 @@ impl ClientService {
     }
 
     fn get(&self, namespace: &Namespace, key: &[u8], at: Option<Height>) -> Answer {
-        let read = |view: &ReadView<'_>| value(view, namespace, key, at);
+        let read = |view: &ReadView<'_>| read_value(view, namespace, key, at);
         // Most current values are cached in memory. Reading them cannot block, which avoids `block_in_place`.
         let at_hand = if at.is_none() {
-            self.store.at_hand(read)
+            self.store.try_read_cached(read)
         } else {
             Ok(None)
         };
         match at_hand {
             Ok(Some(answer)) => answer,
-            _ => self.served(|| read(&self.store.view()?)),
+            _ => self.serve_from_store(|| read(&self.store.view()?)),
         }
     }
 
@@ -405,7 +409,7 @@ impl ClientService {
         limit: u32,
     ) -> Result<Answer, StoreError> {
         let view = self.store.view()?;
-        let page = view.history(namespace, key, after, page_entries(limit), MAX_PAGE_BYTES)?;
+        let page = view.history(namespace, key, after, clamp_page_size(limit), MAX_PAGE_BYTES)?;
         let versions = page
             .items
             .into_iter()
@@ -452,7 +456,12 @@ impl ClientService {
     }
 }
 
-fn value(view: &ReadView<'_>, namespace: &Namespace, key: &[u8], at: Option<Height>) -> Result<Answer, StoreError> {
+fn read_value(
+    view: &ReadView<'_>,
+    namespace: &Namespace,
+    key: &[u8],
+    at: Option<Height>,
+) -> Result<Answer, StoreError> {
     let height = view.height();
     let found = match at {
         Some(at) if at > height => {
@@ -472,6 +481,6 @@ fn outcomes(view: &ReadView<'_>, height: Height) -> Result<Vec<Outcome>, StoreEr
     Ok(view.results(height)?.map_or_else(Vec::new, |record| record.outcomes))
 }
 
-fn page_entries(limit: u32) -> usize {
+fn clamp_page_size(limit: u32) -> usize {
     usize::try_from(limit.clamp(1, MAX_PAGE_ENTRIES)).unwrap_or(1)
 }

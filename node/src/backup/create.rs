@@ -22,9 +22,9 @@ const GROWTH_MARGIN: u64 = 128 * 1024 * 1024;
 pub(super) struct Folder {
     pub(super) dir: PathBuf,
     /// Minimum free disk space that must remain, in bytes.
-    pub(super) floor: u64,
+    pub(super) min_free: u64,
     /// Configured size of the store's write buffers, in bytes. A backup flushes them, which takes disk space.
-    pub(super) in_memory: u64,
+    pub(super) write_buffer_bytes: u64,
 }
 
 /// Why a backup could not be created.
@@ -35,7 +35,7 @@ pub(super) enum MakeError {
         "{} has {} bytes free, but the backup needs {} and {floor} must stay free: remove old backups, or \
          set backup.dir in node.toml to another disk", dir.display(), room.free, room.needed
     )]
-    NoRoom { dir: PathBuf, room: Room, floor: u64 },
+    NoSpace { dir: PathBuf, room: Room, floor: u64 },
     #[error("{}: {source}", path.display())]
     System { path: PathBuf, source: io::Error },
     #[error("the store could not be copied: {0}")]
@@ -46,7 +46,7 @@ pub(super) enum MakeError {
 
 impl Folder {
     /// Creates a backup of the open `store`, named after `now` and `node`. Returns its directory and manifest.
-    pub(super) fn make(
+    pub(super) fn create_backup(
         &self,
         store: &Store,
         node: &str,
@@ -54,25 +54,26 @@ impl Folder {
         progress: Progress<'_>,
     ) -> Result<(PathBuf, Manifest), MakeError> {
         let dir = fs::create_dir_all(&self.dir).and_then(|()| self.dir.canonicalize());
-        let dir = dir.map_err(failed(&self.dir))?;
+        let dir = dir.map_err(io_error(&self.dir))?;
         // Nodes may share the directory, so the temporary name identifies the node that must clean it up.
         let draft = dir.join(format!(".unfinished-{}", store.incarnation()));
         remove(&draft)?;
         // The configured size of the write buffers can be far more than they ever hold.
-        let buffered = store.load_now()?.buffers.saturating_add(GROWTH_MARGIN);
-        let room = disk_monitor::for_copy(store, &dir, self.in_memory.min(buffered)).map_err(failed(&dir))?;
-        if room.free < room.needed.saturating_add(self.floor) {
-            let floor = self.floor;
-            return Err(MakeError::NoRoom { dir, room, floor });
+        let buffered = store.stats()?.buffers.saturating_add(GROWTH_MARGIN);
+        let room =
+            disk_monitor::space_for_copy(store, &dir, self.write_buffer_bytes.min(buffered)).map_err(io_error(&dir))?;
+        if room.free < room.needed.saturating_add(self.min_free) {
+            let floor = self.min_free;
+            return Err(MakeError::NoSpace { dir, room, floor });
         }
-        let made = fill(&draft, store, node, progress).and_then(|manifest| {
+        let made = write_backup(&draft, store, node, progress).and_then(|manifest| {
             let name = format!("{}-{node}", write_time(now).replace(':', "-"));
             let named = dir.join(name);
             let publish = || {
                 fs::rename(&draft, &named)?;
                 File::open(&dir)?.sync_all()
             };
-            publish().map_err(failed(&named))?;
+            publish().map_err(io_error(&named))?;
             Ok((named, manifest))
         });
         made.inspect_err(|_| {
@@ -82,8 +83,8 @@ impl Folder {
     }
 }
 
-fn fill(draft: &Path, store: &Store, node: &str, progress: Progress<'_>) -> Result<Manifest, MakeError> {
-    fs::create_dir(draft).map_err(failed(draft))?;
+fn write_backup(draft: &Path, store: &Store, node: &str, progress: Progress<'_>) -> Result<Manifest, MakeError> {
+    fs::create_dir(draft).map_err(io_error(draft))?;
     store.checkpoint(&draft.join(STORE_DIR))?;
     Ok(backup::seal(draft, node, progress)?)
 }
@@ -92,11 +93,11 @@ fn fill(draft: &Path, store: &Store, node: &str, progress: Progress<'_>) -> Resu
 fn remove(dir: &Path) -> Result<(), MakeError> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed.map_err(failed(dir)),
+        removed => removed.map_err(io_error(dir)),
     }
 }
 
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> MakeError + use<> {
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> MakeError + use<> {
     let path = path.to_owned();
     move |source| MakeError::System { path, source }
 }
@@ -132,18 +133,18 @@ mod tests {
         let store = store(&home.path().join("data"));
         let mut folder = Folder {
             dir: home.path().join("a/b"),
-            floor: u64::MAX,
-            in_memory: 1,
+            min_free: u64::MAX,
+            write_buffer_bytes: 1,
         };
         let left = folder.dir.join(format!(".unfinished-{INCARNATION}"));
         fs::create_dir_all(left.join(STORE_DIR)).unwrap();
-        let make = |folder: &Folder, time| folder.make(&store, "node1", TimeMs(time), &mut |_, _| ());
+        let make = |folder: &Folder, time| folder.create_backup(&store, "node1", TimeMs(time), &mut |_, _| ());
         let refused = make(&folder, 0).unwrap_err();
-        assert!(matches!(refused, MakeError::NoRoom { .. }), "{refused}");
+        assert!(matches!(refused, MakeError::NoSpace { .. }), "{refused}");
         assert!(refused.to_string().contains("remove old backups"), "{refused}");
         assert_eq!(fs::read_dir(&folder.dir).unwrap().count(), 0);
 
-        folder.floor = 0;
+        folder.min_free = 0;
         let (named, manifest) = make(&folder, 0).unwrap();
         assert!(named.ends_with("1970-01-01T00-00-00Z-node1"), "{}", named.display());
         assert_eq!(Manifest::read(&named).unwrap(), manifest);
@@ -157,9 +158,9 @@ mod tests {
     fn on_another_file_system_there_must_be_room_for_every_file() {
         let home = tempfile::tempdir().unwrap();
         let store = store(&home.path().join("data"));
-        let here = disk_monitor::for_copy(&store, home.path(), 5).unwrap();
+        let here = disk_monitor::space_for_copy(&store, home.path(), 5).unwrap();
         assert_eq!(here.needed, 5);
-        let elsewhere = disk_monitor::for_copy(&store, Path::new("/proc"), 5).unwrap();
+        let elsewhere = disk_monitor::space_for_copy(&store, Path::new("/proc"), 5).unwrap();
         let files = fs::read_dir(store.dir()).unwrap();
         let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
         assert_eq!(elsewhere.needed, bytes + 5);

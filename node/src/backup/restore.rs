@@ -101,36 +101,37 @@ pub fn restore(backup: &Path, genesis: &Path, wish: &Wish, progress: Progress<'_
     if dir.is_file() {
         return Err(RestoreError::Exists { dir: dir.clone() });
     }
-    let staging = Staging::begin(dir).map_err(failed(dir))?;
-    let genesis_bytes = fs::read(genesis).map_err(failed(genesis))?;
+    let staging = Staging::begin(dir).map_err(io_error(dir))?;
+    let genesis_bytes = fs::read(genesis).map_err(io_error(genesis))?;
     let has_genesis = fs::read(dir.join(GENESIS_FILE)).is_ok_and(|there| there == genesis_bytes);
     let allowed: &[&str] = if has_genesis {
         &[DATA_DIR, GENESIS_FILE]
     } else {
         &[DATA_DIR]
     };
-    if !staging.is_vacant(allowed).map_err(failed(dir))? {
+    if !staging.is_vacant(allowed).map_err(io_error(dir))? {
         return Err(RestoreError::Exists { dir: dir.clone() });
     }
-    let public = node_dir::stage(&staging, wish, &node_dir::usual(wish.listen)).map_err(|error| match error {
-        InitError::Exists { dir } => RestoreError::Exists { dir },
-        other => other.into(),
-    })?;
+    let public =
+        node_dir::stage(&staging, wish, &node_dir::default_config(wish.listen)).map_err(|error| match error {
+            InitError::Exists { dir } => RestoreError::Exists { dir },
+            other => other.into(),
+        })?;
     let data = staging.path().join(DATA_DIR);
     manifest.copy_store(backup, &data, progress)?;
-    Store::renew(&data, public.incarnation)?;
+    Store::reset_incarnation(&data, public.incarnation)?;
     node_dir::mark_used(&data, public.incarnation)?;
     if !has_genesis {
         let copy = staging.path().join(GENESIS_FILE);
         fs::write(&copy, genesis_bytes)
             .and_then(|()| File::open(&copy)?.sync_all())
-            .map_err(failed(&copy))?;
+            .map_err(io_error(&copy))?;
     }
-    staging.publish(CONFIG_FILE).map_err(failed(dir))?;
+    staging.publish(CONFIG_FILE).map_err(io_error(dir))?;
     Ok(Restored { public, manifest })
 }
 
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> RestoreError + use<> {
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> RestoreError + use<> {
     let path = path.to_owned();
     move |source| RestoreError::System { path, source }
 }

@@ -37,26 +37,26 @@ impl Man {
         let mut root = Cli::command();
         root.build();
         match &self.dir {
-            Some(dir) => write_all(&root, dir),
-            None => print(&page(&root)?),
+            Some(dir) => write_pages(&root, dir),
+            None => print(&render_page(&root)?),
         }
     }
 }
 
-fn page(command: &clap::Command) -> anyhow::Result<Vec<u8>> {
+fn render_page(command: &clap::Command) -> anyhow::Result<Vec<u8>> {
     let mut page = Vec::new();
     clap_mangen::Man::new(command.clone()).render(&mut page)?;
     Ok(page)
 }
 
-fn write_all(command: &clap::Command, dir: &Path) -> anyhow::Result<()> {
+fn write_pages(command: &clap::Command, dir: &Path) -> anyhow::Result<()> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
     let path = dir.join(format!("{name}.1"));
-    let text = page(command)?;
+    let text = render_page(command)?;
     let written = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(&path, text));
     written.with_context(|| format!("cannot write {}", path.display()))?;
     let mut commands = command.get_subcommands().filter(|command| command.get_name() != "help");
-    commands.try_for_each(|command| write_all(command, dir))
+    commands.try_for_each(|command| write_pages(command, dir))
 }
 
 fn print(bytes: &[u8]) -> anyhow::Result<()> {

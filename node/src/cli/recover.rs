@@ -12,7 +12,7 @@ use quipu_ledger::recovery::SignedRecovery;
 use quipu_node::start;
 use quipu_node::start::force_recover::{Other, Survivor};
 
-use super::say;
+use super::print_stdout;
 
 #[derive(Args, Debug)]
 pub(super) struct Recover {
@@ -47,15 +47,15 @@ impl Recover {
         let survivor = runtime.block_on(Survivor::find(&prepared))?;
         if let Some(file) = &self.signed {
             let request = RequestFile::<SignedRecovery>::read(file)?;
-            return self.go_on(survivor, request.signed);
+            return self.apply(survivor, request.signed);
         }
-        say(&stand(&survivor))?;
+        print_stdout(&describe_survivor(&survivor))?;
         let Some(file) = &self.request else { return Ok(()) };
         let valid = Duration::from_secs(u64::from(self.hours).saturating_mul(3600));
         let request = survivor.request(&self.keep, valid)?;
         request.create(file, &[])?;
         let need = survivor.tip.membership().parameters.approvals;
-        say(&format!(
+        print_stdout(&format!(
             "\nWrote the recovery request to {file}. {need} of the organisations must sign it: \
              `quipu request sign {file}`\n\
              Then: quipu-node recover --dir {} --signed {file}",
@@ -64,23 +64,23 @@ impl Recover {
         ))
     }
 
-    fn go_on(&self, survivor: Survivor, request: SignedRecovery) -> anyhow::Result<()> {
+    fn apply(&self, survivor: Survivor, request: SignedRecovery) -> anyhow::Result<()> {
         let certificates = survivor.tip.membership().parameters.certificates;
-        let recovered = survivor.go_on(request)?;
-        say(&format!(
+        let recovered = survivor.force_recover(request)?;
+        print_stdout(&format!(
             "recovered in block {}: {} is now the only voter, as approved by {}\n\
              Next, run `quipu-node run --dir {}`; {}",
             recovered.height,
             recovered.survivor,
             recovered.organisations.join(", "),
             self.dir.display(),
-            future(certificates),
+            voter_advice(certificates),
         ))
     }
 }
 
 /// Advice on adding voters after the recovery. The voter set can change only if the network has certificates.
-const fn future(certificates: bool) -> &'static str {
+const fn voter_advice(certificates: bool) -> &'static str {
     if certificates {
         "then add nodes and promote them to voters."
     } else {
@@ -90,7 +90,7 @@ const fn future(certificates: bool) -> &'static str {
 }
 
 /// Describes the tips of this node and its peers, and which blocks a recovery from this node would lose.
-fn stand(survivor: &Survivor) -> String {
+fn describe_survivor(survivor: &Survivor) -> String {
     let (tip, certified) = (survivor.tip.id(), survivor.certified());
     let mut text = format!(
         "{}\tends with block {} of term {}, {}",
@@ -119,7 +119,10 @@ fn stand(survivor: &Survivor) -> String {
         tip.height
     ));
     if !survivor.tip.membership().parameters.certificates {
-        text.push_str(&format!("\nIf the network continues from this node, {}", future(false)));
+        text.push_str(&format!(
+            "\nIf the network continues from this node, {}",
+            voter_advice(false)
+        ));
     }
     text
 }

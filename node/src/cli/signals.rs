@@ -16,7 +16,7 @@ pub(super) fn ignore_harmless() {
 }
 
 /// Starts to record SIGHUP.
-pub(super) fn hangups() -> anyhow::Result<Signal> {
+pub(super) fn listen_for_sighup() -> anyhow::Result<Signal> {
     signal(SignalKind::hangup()).context("cannot handle SIGHUP")
 }
 
@@ -32,7 +32,7 @@ pub(super) async fn reload_on(mut hangups: Signal, reloader: Reloader) {
 }
 
 /// Resolves at the first SIGTERM or SIGINT.
-pub(super) fn stop() -> anyhow::Result<impl Future<Output = ()>> {
+pub(super) fn shutdown_signal() -> anyhow::Result<impl Future<Output = ()>> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
     Ok(async move {

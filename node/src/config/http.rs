@@ -9,9 +9,9 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of entries in each of `hosts`, `origins` and `tokens`.
-const MAX_LISTED: usize = 256;
+const MAX_LIST_ENTRIES: usize = 256;
 /// Upper limit of `max_connections`.
-const MOST_CONNECTIONS: usize = 65_536;
+const MAX_CONNECTIONS_LIMIT: usize = 65_536;
 
 /// The HTTP API and the explorer. Both are disabled if this section is omitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,21 +103,21 @@ impl Settings {
                 self.listen
             ));
         }
-        if !(1..=MOST_CONNECTIONS).contains(&self.max_connections) {
-            return Err(format!("http.max_connections: must be 1 to {MOST_CONNECTIONS}"));
+        if !(1..=MAX_CONNECTIONS_LIMIT).contains(&self.max_connections) {
+            return Err(format!("http.max_connections: must be 1 to {MAX_CONNECTIONS_LIMIT}"));
         }
         for (field, count) in [
             ("hosts", self.hosts.len()),
             ("origins", self.origins.len()),
             ("tokens", self.tokens.len()),
         ] {
-            if count > MAX_LISTED {
+            if count > MAX_LIST_ENTRIES {
                 return Err(format!(
-                    "http.{field}: {count} entries are listed, at most {MAX_LISTED} are allowed"
+                    "http.{field}: {count} entries are listed, at most {MAX_LIST_ENTRIES} are allowed"
                 ));
             }
         }
-        if let Some(host) = self.hosts.iter().find(|host| !is_name(host)) {
+        if let Some(host) = self.hosts.iter().find(|host| !is_host_name(host)) {
             return Err(format!(
                 "http.hosts: '{host}' is not a valid host name; give it without scheme and port, like \
                      node1.example.org"
@@ -133,7 +133,7 @@ impl Settings {
     }
 }
 
-fn is_name(host: &str) -> bool {
+fn is_host_name(host: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.:[]".contains(&byte);
     let port = host.rsplit_once(':').is_some_and(|(before, _)| !before.contains(':'));
     !host.is_empty() && host.len() <= 253 && host.bytes().all(allowed) && !port

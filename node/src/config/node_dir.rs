@@ -20,7 +20,7 @@ use crate::config::staging::Staging;
 use crate::config::{CONFIG_FILE, ConfigFile, DATA_DIR, KEY_FILE, NEXT_KEY_FILE, NEXT_PUBLIC_FILE, PUBLIC_FILE};
 
 /// The default port of the admin server is the node's port plus this offset.
-const OPERATIONS_ABOVE: u16 = 100;
+const ADMIN_PORT_OFFSET: u16 = 100;
 /// Name of the file with the incarnation, in the data directory.
 pub const INCARNATION_FILE: &str = "incarnation.toml";
 
@@ -99,12 +99,12 @@ struct IncarnationFile {
 
 /// The configuration that `init` writes: the defaults, plus the HTTP API and the admin server on loopback.
 #[must_use]
-pub fn usual(listen: SocketAddr) -> ConfigFile {
+pub fn default_config(listen: SocketAddr) -> ConfigFile {
     let port = listen.port();
     let mut config = ConfigFile::new(listen);
     // TCP and UDP ports are separate. Reusing the UDP port number avoids clashes between nodes on one machine.
     config.http = Some(Settings::local(port));
-    let above = port.checked_add(OPERATIONS_ABOVE);
+    let above = port.checked_add(ADMIN_PORT_OFFSET);
     config.operations.listen = above.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     config
 }
@@ -114,7 +114,7 @@ pub fn usual(listen: SocketAddr) -> ConfigFile {
 /// # Errors
 /// Returns an [`InitError`]. An existing node is left unchanged.
 pub fn init(wish: &Wish) -> Result<NodeFile, InitError> {
-    init_with(wish, &usual(wish.listen))
+    init_with(wish, &default_config(wish.listen))
 }
 
 /// Like [`init`], but writes the given configuration.
@@ -161,7 +161,7 @@ pub(crate) fn stage(staging: &Staging, wish: &Wish, config: &ConfigFile) -> Resu
     let incarnation = Incarnation(random::bytes().map_err(|error| InitError::Random(error.to_string()))?);
     key_file::write(&dir.join(KEY_FILE), &key, passphrase.as_deref())?;
     write_incarnation(&data, incarnation, false)?;
-    let public = public_half(name, address, key.public(), incarnation);
+    let public = public_file(name, address, key.public(), incarnation);
     public
         .write(&dir.join(PUBLIC_FILE))
         .map_err(|error| InitError::Public(error.to_string()))?;
@@ -175,7 +175,7 @@ pub(crate) fn stage(staging: &Staging, wish: &Wish, config: &ConfigFile) -> Resu
 ///
 /// # Errors
 /// Returns an [`InitError`]. An existing next key is left unchanged.
-pub fn next_key(dir: &Path, address: Option<String>, passphrase: Option<&str>) -> Result<NodeFile, InitError> {
+pub fn generate_next_key(dir: &Path, address: Option<String>, passphrase: Option<&str>) -> Result<NodeFile, InitError> {
     let unreadable = |error: ReadError| InitError::Public(error.to_string());
     let now = NodeFile::read(&dir.join(PUBLIC_FILE)).map_err(unreadable)?;
     let key = SecretKey::generate().map_err(|error| InitError::Random(error.to_string()))?;
@@ -212,7 +212,7 @@ pub fn adopt_next_key(dir: &Path) -> Result<(), InitError> {
 /// for a loopback address. A host name may have addresses of both IP versions, so it gets the dual-stack `[::]`.
 /// Returns `None` if `address` has no port.
 #[must_use]
-pub fn listen_on(address: &str) -> Option<SocketAddr> {
+pub fn default_listen_address(address: &str) -> Option<SocketAddr> {
     let (host, port) = address.rsplit_once(':')?;
     let ip = match address.parse::<SocketAddr>().map(|address| address.ip()) {
         Ok(ip) if ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST => ip,
@@ -223,7 +223,7 @@ pub fn listen_on(address: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port.parse().ok()?))
 }
 
-fn public_half(name: &str, address: &str, key: PublicKey, incarnation: Incarnation) -> NodeFile {
+fn public_file(name: &str, address: &str, key: PublicKey, incarnation: Incarnation) -> NodeFile {
     NodeFile {
         name: name.to_owned(),
         key,

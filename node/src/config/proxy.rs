@@ -50,7 +50,7 @@ impl Proxy {
         Ok(())
     }
 
-    fn trusts(&self, address: IpAddr) -> bool {
+    fn is_trusted(&self, address: IpAddr) -> bool {
         self.trusted.iter().any(|range| range.0.contains(&address))
     }
 
@@ -58,11 +58,11 @@ impl Proxy {
     ///
     /// Each proxy appends its own peer to `X-Forwarded-For`, and the client can put anything before that. So the list
     /// is read from the end, and only as long as the hop that wrote the entry is trusted.
-    pub(crate) fn client(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
+    pub(crate) fn client_address(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
         let values = headers.get_all("x-forwarded-for").iter().rev();
         let mut entries = values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
         let mut client = peer.to_canonical();
-        while self.trusts(client)
+        while self.is_trusted(client)
             && let Some(previous) = entries.next().and_then(parse_entry)
         {
             client = previous;
@@ -91,7 +91,7 @@ mod tests {
         for value in values {
             headers.append("x-forwarded-for", HeaderValue::from_bytes(value).unwrap());
         }
-        proxy.client(peer.parse().unwrap(), &headers).to_string()
+        proxy.client_address(peer.parse().unwrap(), &headers).to_string()
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// The pause after a pass, so that a short chain is not reread continuously.
-const REST: Duration = Duration::from_secs(60);
+const PAUSE_BETWEEN_PASSES: Duration = Duration::from_secs(60);
 
 /// The scrubber's rate limit.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +20,7 @@ impl Pace {
     pub const fn of(bytes_per_second: u64) -> Self {
         Self {
             bytes_per_second,
-            rest: REST,
+            rest: PAUSE_BETWEEN_PASSES,
         }
     }
 }

@@ -129,7 +129,7 @@ impl Staging {
                 return Err(already_exists(&self.dir.join(entry)));
             }
             if rustix::process::geteuid().is_root() && owner.uid() != 0 {
-                hand_over(&self.staged(entry), &owner)?;
+                chown_tree(&self.staged(entry), &owner)?;
             }
         }
         let plan: Vec<&[u8]> = entries.iter().map(|entry| entry.as_os_str().as_bytes()).collect();
@@ -208,7 +208,7 @@ impl Drop for Staging {
 }
 
 /// Gives a staged entry, with all that it contains, the owner and group of `owner`.
-fn hand_over(staged: &Path, owner: &fs::Metadata) -> io::Result<()> {
+fn chown_tree(staged: &Path, owner: &fs::Metadata) -> io::Result<()> {
     let (Some(staging), Some(name)) = (staged.parent(), staged.file_name()) else {
         return Ok(());
     };

@@ -28,7 +28,7 @@ impl<T> Default for Gate<T> {
 impl<T> Gate<T> {
     /// Returns `message` if it may be sent now. Otherwise holds it until the write `after` is durable.
     #[must_use]
-    pub fn pass(&mut self, after: Option<PersistSeq>, message: T) -> Option<T> {
+    pub fn pass_or_hold(&mut self, after: Option<PersistSeq>, message: T) -> Option<T> {
         match after {
             Some(after) if self.durable.is_none_or(|durable| durable < after) => {
                 self.waiting.push_back((after, message));
@@ -39,7 +39,7 @@ impl<T> Gate<T> {
     }
 
     /// Records that the writes up to `seq` are durable, and returns the messages that may now be sent.
-    pub fn open(&mut self, seq: PersistSeq) -> impl Iterator<Item = T> + '_ {
+    pub fn release(&mut self, seq: PersistSeq) -> impl Iterator<Item = T> + '_ {
         self.durable = self.durable.max(Some(seq));
         // The engine refers to its writes in order, so the search can stop at the first message that must still wait.
         std::iter::from_fn(move || {
@@ -57,20 +57,20 @@ mod tests {
     #[test]
     fn what_speaks_of_a_write_leaves_when_that_is_durable_and_in_its_order() {
         let mut gate = Gate::default();
-        assert_eq!(gate.pass(None, "a contact"), Some("a contact"));
+        assert_eq!(gate.pass_or_hold(None, "a contact"), Some("a contact"));
         for (after, message) in [(1, "vote"), (1, "hello"), (2, "accepted"), (4, "accepted later")] {
             assert_eq!(
-                gate.pass(Some(PersistSeq(after)), message),
+                gate.pass_or_hold(Some(PersistSeq(after)), message),
                 None,
                 "nothing is durable yet"
             );
         }
-        assert_eq!(gate.open(PersistSeq(1)).collect::<Vec<_>>(), ["vote", "hello"]);
-        assert_eq!(gate.pass(Some(PersistSeq(1)), "again"), Some("again"));
-        assert_eq!(gate.pass(Some(PersistSeq(3)), "third"), None);
-        assert_eq!(gate.open(PersistSeq(3)).collect::<Vec<_>>(), ["accepted"]);
+        assert_eq!(gate.release(PersistSeq(1)).collect::<Vec<_>>(), ["vote", "hello"]);
+        assert_eq!(gate.pass_or_hold(Some(PersistSeq(1)), "again"), Some("again"));
+        assert_eq!(gate.pass_or_hold(Some(PersistSeq(3)), "third"), None);
+        assert_eq!(gate.release(PersistSeq(3)).collect::<Vec<_>>(), ["accepted"]);
         assert_eq!(
-            gate.open(PersistSeq(4)).collect::<Vec<_>>(),
+            gate.release(PersistSeq(4)).collect::<Vec<_>>(),
             ["accepted later", "third"],
             "one behind a later write leaves with it"
         );

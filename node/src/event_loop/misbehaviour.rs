@@ -11,20 +11,21 @@ use crate::evidence::equivocation::Suspicion;
 impl Runner {
     /// Logs that the engine saw two different blocks with the same height and term. The message validator has already
     /// checked their signed headers for evidence.
-    pub(super) fn told_of_two_blocks(evidence: &Evidence) {
+    pub(super) fn log_conflicting_blocks(evidence: &Evidence) {
         let Evidence { held, shown, by } = evidence;
         tracing::error!(%held, %shown, %by,
             "peer sent a block that conflicts with a local block of the same height and term");
     }
 
     /// Reports that the leader's header contains a different execution commitment than this node computed.
-    pub(super) fn distrusted(&self, leader: Slot, said: Option<Box<SignedHeader>>) {
+    pub(super) fn report_wrong_result(&self, leader: Slot, said: Option<Box<SignedHeader>>) {
         tracing::error!(%leader, "the leader's execution result differs from the one this node computed");
-        said.into_iter().for_each(|said| self.suspect(Suspicion::Result(said)));
+        said.into_iter()
+            .for_each(|said| self.send_evidence_candidate(Suspicion::Result(said)));
     }
 
     /// Passes a candidate to the evidence thread, or drops it if that thread's queue is full.
-    pub(super) fn suspect(&self, suspicion: Suspicion) {
-        let _busy = self.hands.suspicions.try_send(suspicion);
+    pub(super) fn send_evidence_candidate(&self, suspicion: Suspicion) {
+        let _busy = self.handles.suspicions.try_send(suspicion);
     }
 }

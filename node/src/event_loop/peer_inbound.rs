@@ -34,7 +34,7 @@ pub enum Passed {
 }
 
 /// Validates one frame from the peer `from`, and decides where it goes. `stored` is the chain in the store.
-pub fn pass(
+pub fn validate_frame(
     inspector: &mut Inspector,
     stored: &dyn Ancestors,
     from: Slot,
@@ -42,7 +42,7 @@ pub fn pass(
     frame: PeerFrame,
 ) -> Passed {
     match frame {
-        PeerFrame::Engine(message) => match inspector.inspect(stored, from, message) {
+        PeerFrame::Engine(message) => match inspector.validate(stored, from, message) {
             Ok(message) => Passed::On(Event::Engine { from, session, message }),
             Err(finding) => Passed::Faulty(finding),
         },
@@ -69,12 +69,12 @@ pub fn pass(
             block,
             outgoing,
             signature,
-        } => match inspector.signed(from, block, outgoing, signature) {
+        } => match inspector.validate_commit_signature(from, block, outgoing, signature) {
             Ok(signed) => signed.map_or(Passed::Left, |signed| Passed::On(Event::Signed(signed))),
             Err(finding) => Passed::Faulty(finding),
         },
         PeerFrame::Certified { certificate, header } => {
-            match inspector.certificate(stored, &certificate, header.map(|header| *header)) {
+            match inspector.validate_certificate(stored, &certificate, header.map(|header| *header)) {
                 Ok(true) => Passed::On(Event::Certified(*certificate)),
                 Ok(false) => Passed::Left,
                 Err(finding) => Passed::Faulty(finding),
@@ -85,7 +85,7 @@ pub fn pass(
 
 /// Runs `inspect`. For a valid append, records the queueing and validation times, weighted by its number of
 /// transactions.
-fn timed(stages: &Stages, since: Instant, inspect: impl FnOnce() -> Passed) -> Passed {
+fn with_latency_recorded(stages: &Stages, since: Instant, inspect: impl FnOnce() -> Passed) -> Passed {
     let begun = Instant::now();
     let passed = inspect();
     if let Passed::On(Event::Engine { message, .. }) = &passed
@@ -99,7 +99,7 @@ fn timed(stages: &Stages, since: Instant, inspect: impl FnOnce() -> Passed) -> P
         let count = u64::try_from(transactions).unwrap_or(u64::MAX);
         let waited = begun.saturating_duration_since(since);
         stages.inspection.queue.record(waited, count);
-        stages.inspection.served(begun, count);
+        stages.inspection.record_batch(begun, count);
     }
     passed
 }
@@ -115,7 +115,7 @@ pub fn run(
     stages: &Stages,
 ) {
     while let Some(event) = peers.blocking_recv() {
-        chain.take().into_iter().for_each(|news| inspector.hear(news));
+        chain.take().into_iter().for_each(|news| inspector.on_tip_update(news));
         let told = match event {
             PeerEvent::Up { slot, session } => Some(Event::PeerUp { peer: slot, session }),
             PeerEvent::Down { slot, session } => Some(Event::PeerDown { peer: slot, session }),
@@ -124,10 +124,12 @@ pub fn run(
                 session,
                 frame,
                 since,
-            } => match timed(stages, since, || pass(&mut inspector, stored, from, session, *frame)) {
+            } => match with_latency_recorded(stages, since, || {
+                validate_frame(&mut inspector, stored, from, session, *frame)
+            }) {
                 Passed::On(event) => Some(event),
                 Passed::ToAdmission(transactions) => {
-                    let refused = door.forwarded(from, session, transactions);
+                    let refused = door.offer_forwarded(from, session, transactions);
                     (!refused.is_empty()).then_some(Event::NoRoom {
                         slot: from,
                         session,
@@ -141,8 +143,11 @@ pub fn run(
                 }
             },
         };
-        let contradiction = inspector.contradiction().map(Box::new).map(Event::Contradicted);
-        let suspicions = inspector.suspicions().into_iter().map(RunEvent::Suspicion);
+        let contradiction = inspector.take_fork().map(Box::new).map(Event::Contradicted);
+        let suspicions = inspector
+            .take_evidence_candidates()
+            .into_iter()
+            .map(RunEvent::Suspicion);
         let events_now = contradiction.into_iter().chain(told).map(RunEvent::Replica);
         for event in suspicions.chain(events_now) {
             if events.send(event).is_err() {

@@ -5,26 +5,26 @@ use std::sync::atomic::Ordering;
 use quipu_consensus::engine::Role;
 
 use super::Runner;
-use crate::telemetry::status::role;
+use crate::telemetry::status::role_name;
 
 impl Runner {
     /// Copies the replica's status to the shared status, and logs changes of role, term, leader and clock health.
-    pub(super) fn show(&mut self) {
+    pub(super) fn publish_status(&mut self) {
         let status = self.replica.status();
         let standing = (status.role, status.term, status.leader);
-        self.hands.status.turn();
-        if self.told != Some(standing) {
-            if self.told.is_some_and(|(_, _, leader)| leader != status.leader) {
-                self.hands.status.count_leader_change();
+        self.handles.status.record_tick();
+        if self.logged_role != Some(standing) {
+            if self.logged_role.is_some_and(|(_, _, leader)| leader != status.leader) {
+                self.handles.status.count_leader_change();
             }
-            self.told = Some(standing);
+            self.logged_role = Some(standing);
             let leader = status
                 .leader
                 .map_or_else(|| "none".to_owned(), |leader| leader.to_string());
-            tracing::info!(role = role(status.role), term = %status.term, leader, tip = %status.tip,
+            tracing::info!(role = role_name(status.role), term = %status.term, leader, tip = %status.tip,
                 "role, term or leader changed");
         }
-        self.hands.status.set_time(self.replica.time(self.ticks.now()));
+        self.handles.status.set_time(self.replica.time(self.ticks.now()));
         let clock = self.replica.clock();
         if clock.wrong != self.clock_wrong {
             self.clock_wrong = clock.wrong;
@@ -41,9 +41,9 @@ impl Runner {
         let executed = self.replica.executed();
         let waiting = u64::try_from(self.replica.waiting()).unwrap_or(u64::MAX);
         let certified = self.replica.certified();
-        let tally = self.hands.damages.tally();
-        self.hands.status.set(|node| {
-            node.role = self.hands.roll.role(status.role).to_owned();
+        let tally = self.handles.damages.stats();
+        self.handles.status.set(|node| {
+            node.role = self.handles.roll.role(status.role).to_owned();
             node.term = status.term;
             node.leader = status.leader;
             node.tip = status.tip;
@@ -59,7 +59,7 @@ impl Runner {
             node.disk.damaged = tally.damaged.load(Ordering::Relaxed);
             node.disk.repaired = tally.repaired.load(Ordering::Relaxed);
             node.disk.scrubbed = tally.scrubbed.load(Ordering::Relaxed);
-            node.disk.passed = tally.passed();
+            node.disk.passed = tally.last_scrub_time();
         });
     }
 }

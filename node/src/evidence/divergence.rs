@@ -26,11 +26,11 @@ pub struct Divergence {
 impl Divergence {
     /// Writes the evidence to the node directory, and returns a message that says why the node halts.
     #[must_use]
-    pub fn keep(&self, store: &Store) -> String {
+    pub fn save_evidence(&self, store: &Store) -> String {
         let (height, other) = (self.found.height, &self.named.executed);
         let branch = [&self.named].into_iter().chain(&self.above).cloned();
         let shown = store.overruled_result(self.found, &branch.collect::<Vec<_>>(), &self.certificate);
-        let kept = evidence::keep_overruled(store, &format!("divergence-{height}"), shown, self);
+        let kept = evidence::save_halt_proof(store, &format!("divergence-{height}"), shown, self);
         format!(
             "a majority of the voters has certified a different result of executing the chain up to block \
                  {height}: state {} and results {}, but this node computed {} and {}. {kept}. This node's state \

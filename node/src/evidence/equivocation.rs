@@ -18,9 +18,9 @@ use quipu_ledger::rules::Ancestors;
 use quipu_ledger::vote::VoteStatement;
 
 /// The maximum number of recorded headers, and of statements of each kind per voter.
-const MOST: usize = 1024;
+const MAX_STATEMENTS: usize = 1024;
 /// The maximum number of candidates that wait to be collected.
-const MOST_FOUND: usize = 16;
+const MAX_CANDIDATES: usize = 16;
 
 /// Possible evidence of misbehaviour, which the evidence thread has yet to confirm.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,17 +49,17 @@ pub struct Witness {
     openings: BTreeMap<Term, SignedHeader>,
     votes: Statements<Term, VoteStatement>,
     stored: Statements<(Term, Height), CommitStatement>,
-    found: Vec<Suspicion>,
+    candidates: Vec<Suspicion>,
 }
 
 impl Witness {
     /// Returns the candidates found since the last call.
     pub fn take(&mut self) -> Vec<Suspicion> {
-        std::mem::take(&mut self.found)
+        std::mem::take(&mut self.candidates)
     }
 
     /// Records the header of a valid block.
-    pub fn block(&mut self, header: &Header, signature: Option<Signature>) {
+    pub fn record_header(&mut self, header: &Header, signature: Option<Signature>) {
         let Some(signature) = signature else { return };
         let place = (header.term, header.height);
         if self.blocks.contains_key(&place) {
@@ -68,9 +68,9 @@ impl Witness {
         let header = header.clone();
         let signed = SignedHeader { header, signature };
         if signed.header.kind == Kind::Opening {
-            keep(&mut self.openings, place.0, signed.clone());
+            insert_bounded(&mut self.openings, place.0, signed.clone());
         }
-        keep(&mut self.blocks, place, signed);
+        insert_bounded(&mut self.blocks, place, signed);
     }
 
     /// Compares a header from a peer, valid or not, with the known valid headers, and returns a candidate if it
@@ -93,21 +93,23 @@ impl Witness {
 
     /// Records the votes in an opening block whose parent is `last`. The votes must have been verified; the proposer's
     /// signature need not have been.
-    pub fn opening(&mut self, block: &Block, last: BlockId) {
-        votes_in(block, last).into_iter().for_each(|vote| self.vote(vote));
+    pub fn record_opening_votes(&mut self, block: &Block, last: BlockId) {
+        votes_in(block, last)
+            .into_iter()
+            .for_each(|vote| self.record_vote(vote));
     }
 
     /// Records a verified vote.
-    pub fn vote(&mut self, vote: (VoteStatement, Signature)) {
+    pub fn record_vote(&mut self, vote: (VoteStatement, Signature)) {
         let own = self.votes.entry(vote.0.voter).or_default();
         let lie = match own.get(&vote.0.term) {
             Some(known) => Lie::in_votes(*known, vote),
             None => {
-                keep(own, vote.0.term, vote);
+                insert_bounded(own, vote.0.term, vote);
                 None
             }
         };
-        self.suspect(lie.map(Suspicion::from));
+        self.push_candidate(lie.map(Suspicion::from));
     }
 
     /// Records a verified commit signature, in which the node in slot `by` states that it has stored a block.
@@ -117,15 +119,15 @@ impl Witness {
         let lie = match own.get(&place) {
             Some(known) => Lie::in_stored(by, *known, stored),
             None => {
-                keep(own, place, stored);
+                insert_bounded(own, place, stored);
                 None
             }
         };
-        self.suspect(lie.map(Suspicion::from));
+        self.push_candidate(lie.map(Suspicion::from));
     }
 
     /// Records the commit signatures in a verified certificate.
-    pub fn certificate(&mut self, header: &Header, certificate: &Certificate) {
+    pub fn record_certificate(&mut self, header: &Header, certificate: &Certificate) {
         let statement = certificate.statement(header.network);
         for entry in &certificate.signatures {
             self.stored(entry.slot, (statement, entry.signature));
@@ -133,15 +135,15 @@ impl Witness {
     }
 
     /// Queues a candidate for [`Self::take`], unless the queue is full.
-    pub fn suspect(&mut self, found: Option<Suspicion>) {
-        let room = self.found.len() < MOST_FOUND;
-        self.found.extend(found.filter(|_| room));
+    pub fn push_candidate(&mut self, found: Option<Suspicion>) {
+        let room = self.candidates.len() < MAX_CANDIDATES;
+        self.candidates.extend(found.filter(|_| room));
     }
 }
 
-fn keep<K: Ord, V>(kept: &mut BTreeMap<K, V>, place: K, said: V) {
+fn insert_bounded<K: Ord, V>(kept: &mut BTreeMap<K, V>, place: K, said: V) {
     kept.insert(place, said);
-    if kept.len() > MOST {
+    if kept.len() > MAX_STATEMENTS {
         kept.pop_first();
     }
 }

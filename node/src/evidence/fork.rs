@@ -21,7 +21,7 @@ use crate::evidence::equivocation::Suspicion;
 use crate::evidence::{self, Files};
 
 /// The maximum number of tracked headers. It exceeds the number that one message carries.
-const MOST: usize = 1024;
+const MAX_TRACKED_HEADERS: usize = 1024;
 
 /// Two blocks at the same height: one in the local chain, and another that is certified, directly or through a
 /// descendant.
@@ -42,11 +42,11 @@ impl Contradiction {
     /// Writes the evidence to the node directory (the parent of the store's directory). Returns a message that says why
     /// the node halts and which nodes provably equivocated.
     #[must_use]
-    pub fn keep(&self, store: &Store) -> String {
+    pub fn save_evidence(&self, store: &Store) -> String {
         let height = self.held.height;
         let branch = [&self.shown.header].into_iter().chain(&self.above).cloned();
         let found = store.overruled_block(&branch.collect::<Vec<_>>(), &self.certificate);
-        let kept = evidence::keep_overruled(store, &format!("contradiction-{height}"), found, self);
+        let kept = evidence::save_halt_proof(store, &format!("contradiction-{height}"), found, self);
         format!(
             "a majority of the voters has signed a different block at height {height} than the one this \
                  node committed: {} is certified, but this node has {}. One of the two histories is false, and \
@@ -54,13 +54,13 @@ impl Contradiction {
                  restarting any node{}",
             self.shown.header.hash(),
             self.held.hash(),
-            self.liars(store),
+            self.describe_offenders(store),
         )
     }
 
     /// Saves evidence against the nodes that signed both histories, and describes all known offenders. If the two
     /// blocks are from different terms, there may be no provable equivocation by a single node.
-    fn liars(&self, store: &Store) -> String {
+    fn describe_offenders(&self, store: &Store) -> String {
         let mut files = Files::open(store.clone());
         let mut suspicions = vec![Suspicion::Block(Box::new(self.shown.clone()))];
         if let Ok(Some(own)) = store.certificate(self.certificate.height) {
@@ -68,7 +68,7 @@ impl Contradiction {
             suspicions.extend(lies.into_iter().map(Suspicion::from));
         }
         for suspicion in suspicions {
-            if let Err(error) = files.take(suspicion) {
+            if let Err(error) = files.examine(suspicion) {
                 tracing::error!(%error, "cannot save evidence of misbehaviour");
             }
         }
@@ -91,7 +91,7 @@ pub struct Others {
 impl Others {
     /// Records a header received from a peer, if it conflicts with the local chain or extends a tracked branch. `hash`
     /// is the header's hash, and `end` is the height of the local tip.
-    pub fn see(&mut self, stored: &dyn Ancestors, end: Height, hash: Hash, shown: &SignedHeader) {
+    pub fn observe_header(&mut self, stored: &dyn Ancestors, end: Height, hash: Hash, shown: &SignedHeader) {
         let held = |height| stored.header(height).map(|(held, _)| held);
         let is_here = |(hash, shown): &(Hash, SignedHeader)| held(shown.header.height) == Some(*hash);
         if self.headers.front().is_some_and(is_here) {
@@ -103,7 +103,7 @@ impl Others {
         let is_other = self.header(&header.previous).is_some() || (header.height <= end && differs());
         if is_other && self.header(&hash).is_none() {
             self.headers.push_back((hash, shown.clone()));
-            if self.headers.len() > MOST {
+            if self.headers.len() > MAX_TRACKED_HEADERS {
                 self.headers.pop_front();
             }
         }
@@ -116,13 +116,13 @@ impl Others {
 
     /// Checks whether a certificate from a peer, sent alone or in a block, proves a fork. Call [`Self::take`] for the
     /// result.
-    pub fn judge(&mut self, stored: &dyn Ancestors, end: Height, certificate: &Certificate) {
-        if let Some(found) = self.contradiction(stored, end, certificate) {
+    pub fn observe_certificate(&mut self, stored: &dyn Ancestors, end: Height, certificate: &Certificate) {
+        if let Some(found) = self.find_fork(stored, end, certificate) {
             self.found = Some(found);
         }
     }
 
-    fn contradiction(&self, stored: &dyn Ancestors, end: Height, certificate: &Certificate) -> Option<Contradiction> {
+    fn find_fork(&self, stored: &dyn Ancestors, end: Height, certificate: &Certificate) -> Option<Contradiction> {
         let certified = self.header(&certificate.hash)?;
         let below = std::iter::successors(Some(certified), |shown| self.header(&shown.header.previous));
         let mut branch: Vec<&SignedHeader> = below.collect();
@@ -135,7 +135,7 @@ impl Others {
         let membership = stored
             .membership(last.membership)
             .filter(|_| last.membership == certified.membership)?;
-        certificate::judge(certificate, certified, &membership).ok()?;
+        certificate::verify(certificate, certified, &membership).ok()?;
         Some(Contradiction {
             held,
             shown,

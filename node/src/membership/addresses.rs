@@ -23,7 +23,9 @@ pub struct SharedAddress {
 pub fn check_distinct(before: &Membership, after: &Membership) -> Result<(), SharedAddress> {
     let has_moved = |node: &&Node| before.node(node.slot).is_none_or(|old| old.address != node.address);
     for node in after.nodes.iter().filter(has_moved) {
-        let shares = |other: &&Node| other.slot != node.slot && canonical(&other.address) == canonical(&node.address);
+        let shares = |other: &&Node| {
+            other.slot != node.slot && normalise_address(&other.address) == normalise_address(&node.address)
+        };
         if let Some(other) = after.nodes.iter().find(shares) {
             return Err(SharedAddress {
                 node: node.name.clone(),
@@ -37,7 +39,7 @@ pub fn check_distinct(before: &Membership, after: &Membership) -> Result<(), Sha
 
 /// Normalises an address for comparison. Host names are not resolved, because they may resolve differently on another
 /// machine.
-fn canonical(address: &str) -> String {
+fn normalise_address(address: &str) -> String {
     let address = address.to_ascii_lowercase();
     match (address.parse::<SocketAddr>(), address.strip_prefix("localhost:")) {
         (Ok(literal), _) => SocketAddr::new(literal.ip().to_canonical(), literal.port()).to_string(),
@@ -48,7 +50,7 @@ fn canonical(address: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::canonical;
+    use super::normalise_address;
 
     #[test]
     fn spellings_of_one_address_are_equal() {
@@ -58,8 +60,8 @@ mod tests {
             ("localhost:7400", "127.0.0.1:7400"),
             ("Node.example.org:7400", "node.example.org:7400"),
         ] {
-            assert_eq!(canonical(one), canonical(other));
+            assert_eq!(normalise_address(one), normalise_address(other));
         }
-        assert_ne!(canonical("10.0.0.1:7400"), canonical("10.0.0.1:7401"));
+        assert_ne!(normalise_address("10.0.0.1:7400"), normalise_address("10.0.0.1:7401"));
     }
 }

@@ -45,15 +45,15 @@ impl Keys {
 
     /// Returns whether this keyring holds every key that `membership` lists for the voter `slot`.
     #[must_use]
-    pub fn suffice(&self, slot: Slot, membership: &Membership) -> bool {
-        listed(slot, membership).all(|(_, key)| self.find(&key).is_some())
+    pub fn has_all_keys(&self, slot: Slot, membership: &Membership) -> bool {
+        voter_keys(slot, membership).all(|(_, key)| self.find(&key).is_some())
     }
 
     /// Returns the key for signing a block whose parent has `membership`. The incoming key is preferred, if this
     /// keyring holds it.
     #[must_use]
     pub fn for_block(&self, slot: Slot, membership: &Membership) -> &SecretKey {
-        listed(slot, membership)
+        voter_keys(slot, membership)
             .find_map(|(_, key)| self.find(&key))
             .unwrap_or(&self.in_use)
     }
@@ -62,8 +62,8 @@ impl Keys {
     /// signatures that count.
     #[must_use]
     pub fn sign_all(&self, slot: Slot, hash: &Hash) -> Vec<SignatureEntry> {
-        let next = self.next.as_ref().map(|next| entry(slot, true, next, hash));
-        [entry(slot, false, &self.in_use, hash)]
+        let next = self.next.as_ref().map(|next| sign_entry(slot, true, next, hash));
+        [sign_entry(slot, false, &self.in_use, hash)]
             .into_iter()
             .chain(next)
             .collect()
@@ -72,12 +72,13 @@ impl Keys {
     /// Signs `hash` once with each key that `membership` lists for `slot` and that this keyring holds.
     #[must_use]
     pub fn sign(&self, slot: Slot, membership: &Membership, hash: &Hash) -> Vec<SignatureEntry> {
-        let held = listed(slot, membership).filter_map(|(outgoing, key)| Some((outgoing, self.find(&key)?)));
-        held.map(|(outgoing, key)| entry(slot, outgoing, key, hash)).collect()
+        let held = voter_keys(slot, membership).filter_map(|(outgoing, key)| Some((outgoing, self.find(&key)?)));
+        held.map(|(outgoing, key)| sign_entry(slot, outgoing, key, hash))
+            .collect()
     }
 }
 
-fn entry(slot: Slot, outgoing: bool, key: &SecretKey, hash: &Hash) -> SignatureEntry {
+fn sign_entry(slot: Slot, outgoing: bool, key: &SecretKey, hash: &Hash) -> SignatureEntry {
     SignatureEntry {
         slot,
         outgoing,
@@ -87,7 +88,7 @@ fn entry(slot: Slot, outgoing: bool, key: &SecretKey, hash: &Hash) -> SignatureE
 
 /// Returns the keys that `membership` lists for the voter `slot`, each with a flag that is set for an outgoing key. A
 /// key that is in both voter sets is returned once, as incoming.
-pub(crate) fn listed(slot: Slot, membership: &Membership) -> impl Iterator<Item = (bool, PublicKey)> {
+pub(crate) fn voter_keys(slot: Slot, membership: &Membership) -> impl Iterator<Item = (bool, PublicKey)> {
     let incoming = membership.voters().find(|node| node.slot == slot).map(|node| node.key);
     let outgoing = membership.outgoing.iter().find(|node| node.slot == slot);
     let outgoing = outgoing.map(|node| node.key).filter(|key| Some(*key) != incoming);

@@ -62,7 +62,7 @@ impl Admitter {
 
     /// Waits for one batch and processes it. Returns `false` if the ingress queue is closed or the event loop is gone.
     pub fn serve(&self, inside: &Inside) -> bool {
-        let Some(batch) = inside.batch() else {
+        let Some(batch) = inside.next_batch() else {
             return false;
         };
         let begun = Instant::now();
@@ -72,7 +72,7 @@ impl Admitter {
             self.stages.admission.queue.record(waited, 1);
         }
         let transactions = self.admit(batch, inside);
-        self.stages.admission.served(begun, count);
+        self.stages.admission.record_batch(begun, count);
         // Waiting time from here on is recorded as queueing for the replica stage.
         let since = Instant::now();
         transactions.is_empty() || self.admitted.send(Admitted { transactions, since }).is_ok()
@@ -80,7 +80,7 @@ impl Admitter {
 
     /// Checks a batch, responds to the transactions that fail, and returns the rest.
     fn admit(&self, batch: Vec<Admission>, inside: &Inside) -> Vec<(VerifiedTransaction, Bringer)> {
-        let (transactions, waiting) = self.check_all(batch);
+        let (transactions, waiting) = self.check_batch(batch);
         let verdicts = self.verified.verify_all(transactions);
         let mut transactions = Vec::with_capacity(verdicts.len());
         for (verdict, bringer) in verdicts.into_iter().zip(waiting) {
@@ -88,7 +88,7 @@ impl Admitter {
                 Ok(transaction) => transactions.push((transaction, bringer)),
                 Err(_) => {
                     if let Bringer::Peer { slot, .. } = bringer {
-                        inside.disbelieve(slot);
+                        inside.mark_untrusted(slot);
                     }
                     bringer.reply(Answer::Rejected(Rejection::BadSignature));
                 }
@@ -99,13 +99,13 @@ impl Admitter {
 
     /// Runs every check except the signature check. Responds to the transactions that fail, and returns the rest with
     /// their submitters.
-    fn check_all(&self, batch: Vec<Admission>) -> (Vec<SignedTransaction>, Vec<Bringer>) {
+    fn check_batch(&self, batch: Vec<Admission>) -> (Vec<SignedTransaction>, Vec<Bringer>) {
         let rules = Rules {
             network: self.store.network(),
             membership: &self.members.now(),
             now: self.status.time().max(self.status.executed_time()),
         };
-        let read = |Admission { bytes, bringer, .. }| unless_refused(rules.read(bytes), bringer);
+        let read = |Admission { bytes, bringer, .. }| accept_or_respond(rules.read(bytes), bringer);
         let read: Vec<_> = batch.into_iter().filter_map(read).collect();
         let ids: Vec<_> = read
             .iter()
@@ -115,7 +115,7 @@ impl Admitter {
         // store error.
         let executed = self.store.were_executed(&ids).unwrap_or_else(|_| vec![true; ids.len()]);
         let check =
-            |((transaction, bringer), executed)| unless_refused(self.check(&rules, transaction, executed), bringer);
+            |((transaction, bringer), executed)| accept_or_respond(self.check(&rules, transaction, executed), bringer);
         read.into_iter().zip(executed).filter_map(check).unzip()
     }
 
@@ -128,15 +128,19 @@ impl Admitter {
         executed: bool,
     ) -> Result<SignedTransaction, Box<Answer>> {
         let checked = rules.check(transaction, |id| {
-            let found = if executed { find(&self.store, id) } else { Ok(None) };
-            found.map_err(|error| unreadable(&error))
+            let found = if executed {
+                find_transaction_status(&self.store, id)
+            } else {
+                Ok(None)
+            };
+            found.map_err(|error| store_error_to_unavailable(&error))
         });
         checked.map_err(|refusal| match *refusal {
             // If this node lacks part of the history, the transaction may have been executed there. Respond with
             // "unavailable", so that the client asks another node.
             Answer::Rejected(Rejection::Expired { .. }) => match self.store.check_known(Height::ZERO, Height(u64::MAX))
             {
-                Err(error) => Box::new(Answer::Unavailable(unreadable(&error))),
+                Err(error) => Box::new(Answer::Unavailable(store_error_to_unavailable(&error))),
                 Ok(()) => refusal,
             },
             _ => refusal,
@@ -145,7 +149,7 @@ impl Admitter {
 }
 
 /// Returns a transaction that passed a check, or responds to its submitter if it failed.
-fn unless_refused(
+fn accept_or_respond(
     checked: Result<SignedTransaction, Box<Answer>>,
     bringer: Bringer,
 ) -> Option<(SignedTransaction, Bringer)> {
@@ -175,7 +179,7 @@ impl Rules<'_> {
     /// # Errors
     /// Returns the rejection to send to the client.
     pub fn read(&self, bytes: Vec<u8>) -> Result<SignedTransaction, Box<Answer>> {
-        let transaction = SignedTransaction::decode(bytes).map_err(|error| reject(refused(error)))?;
+        let transaction = SignedTransaction::decode(bytes).map_err(|error| reject(decode_error_to_rejection(error)))?;
         let body = transaction.body();
         if body.network != self.network {
             return Err(reject(Rejection::WrongNetwork {
@@ -215,7 +219,8 @@ impl Rules<'_> {
                 latest,
             }));
         }
-        execute::check_rights(body, self.membership).map_err(|reason| reject(not_allowed(&transaction, reason)))?;
+        execute::check_rights(body, self.membership)
+            .map_err(|reason| reject(permission_rejection(&transaction, reason)))?;
         Ok(transaction)
     }
 }
@@ -224,7 +229,7 @@ fn reject(rejection: Rejection) -> Box<Answer> {
     Box::new(Answer::Rejected(rejection))
 }
 
-fn unreadable(error: &StoreError) -> Unavailable {
+fn store_error_to_unavailable(error: &StoreError) -> Unavailable {
     match error {
         StoreError::NotHere { from, .. } => Unavailable::NotKnownHere { from: *from },
         other => Unavailable::Store(other.to_string()),
@@ -235,7 +240,7 @@ fn unreadable(error: &StoreError) -> Unavailable {
 ///
 /// # Errors
 /// Fails if the store cannot be read.
-pub fn find(store: &Store, id: TransactionId) -> Result<Option<Receipt>, StoreError> {
+pub fn find_transaction_status(store: &Store, id: TransactionId) -> Result<Option<Receipt>, StoreError> {
     let Some(found) = store.view()?.transaction(id)? else {
         return Ok(None);
     };
@@ -248,7 +253,7 @@ pub fn find(store: &Store, id: TransactionId) -> Result<Option<Receipt>, StoreEr
     }))
 }
 
-fn refused(error: DecodeError) -> Rejection {
+fn decode_error_to_rejection(error: DecodeError) -> Rejection {
     match error {
         DecodeError::TooLong { length, .. } => Rejection::TooLarge {
             length: u64::try_from(length).unwrap_or(u64::MAX),
@@ -258,7 +263,7 @@ fn refused(error: DecodeError) -> Rejection {
     }
 }
 
-fn not_allowed(transaction: &SignedTransaction, reason: Reason) -> Rejection {
+fn permission_rejection(transaction: &SignedTransaction, reason: Reason) -> Rejection {
     match reason {
         Reason::NotPermitted { operation } => {
             let operations = &transaction.body().operations;

@@ -24,7 +24,7 @@ use quipu_crypto::id::{Slot, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::transaction::SignedTransaction;
 
-use crate::limits::{ADMISSION_BATCH, ADMISSION_BATCH_BYTES, ADMISSION_ROOM, ADMISSION_WAIT_MS, RETRY_AFTER_MOST_MS};
+use crate::limits::{ADMISSION_BATCH, ADMISSION_BATCH_BYTES, ADMISSION_WAIT_MS, INGRESS_CAPACITY, MAX_RETRY_AFTER_MS};
 use crate::membership::Members;
 use crate::protocol::peer::TransactionBytes;
 use crate::protocol::responder::Reply;
@@ -54,7 +54,7 @@ impl Bringer {
     /// or will reject the transaction when it expires.
     pub fn reply(self, with: Answer) {
         match self {
-            Self::Client { reply, .. } => reply.give(with),
+            Self::Client { reply, .. } => reply.respond(with),
             Self::Peer { .. } => {}
         }
     }
@@ -65,7 +65,7 @@ impl Bringer {
 enum Lane {
     Client(PublicKey),
     /// An HTTP client, by IP address.
-    Caller(IpAddr),
+    Http(IpAddr),
     /// One member's transactions, forwarded by one peer.
     Forwarded(Slot, PublicKey),
     /// A peer's forwarded transactions whose sender is not a member, or all of them if the peer is untrusted.
@@ -86,11 +86,11 @@ pub struct Admission {
 #[derive(Debug)]
 struct Queue {
     waiting: FairQueue<Lane, Admission>,
-    flow: Flow,
+    drain_rate: Flow,
     /// Peers that have forwarded a transaction with an invalid signature.
-    liars: BTreeSet<Slot>,
+    untrusted_peers: BTreeSet<Slot>,
     /// Whether the receiver still exists.
-    served: bool,
+    has_receiver: bool,
 }
 
 /// Estimates how fast the queue drains. The estimate is used to reject submissions that would wait too long, and to
@@ -105,7 +105,7 @@ struct Flow {
 
 impl Flow {
     /// Records that a batch of `count` transactions was taken at `now`, leaving `left` in the queue.
-    fn passed(&mut self, now: Instant, count: usize, left: usize) {
+    fn record_batch(&mut self, now: Instant, count: usize, left: usize) {
         // If the last batch emptied the queue, there is no backlog to measure and the sample is zero.
         let (since, served) = self.last.unwrap_or((now, 0));
         let took = u64::try_from(now.duration_since(since).as_nanos()).unwrap_or(u64::MAX);
@@ -127,7 +127,7 @@ pub struct Door {
     /// Only members get their own sub-queue of forwarded transactions, which bounds the number of sub-queues.
     members: Members,
     queue: Arc<Mutex<Queue>>,
-    bell: SyncSender<()>,
+    wakeup: SyncSender<()>,
 }
 
 /// Reports the size of the ingress queue. Unlike a sender, it does not keep the queue open.
@@ -146,7 +146,7 @@ impl DoorLoad {
 #[derive(Debug)]
 pub struct Inside {
     queue: Arc<Mutex<Queue>>,
-    bell: Receiver<()>,
+    wakeup: Receiver<()>,
 }
 
 impl Door {
@@ -154,17 +154,21 @@ impl Door {
     #[must_use]
     pub fn new(members: Members) -> (Self, Inside) {
         let queue = Arc::new(Mutex::new(Queue {
-            waiting: FairQueue::new(ADMISSION_ROOM),
-            flow: Flow { last: None, nanos: 0 },
-            liars: BTreeSet::new(),
-            served: true,
+            waiting: FairQueue::new(INGRESS_CAPACITY),
+            drain_rate: Flow { last: None, nanos: 0 },
+            untrusted_peers: BTreeSet::new(),
+            has_receiver: true,
         }));
         let (bell, heard) = mpsc::sync_channel(1);
         let inside = Inside {
             queue: Arc::clone(&queue),
-            bell: heard,
+            wakeup: heard,
         };
-        let door = Self { members, queue, bell };
+        let door = Self {
+            members,
+            queue,
+            wakeup: bell,
+        };
         (door, inside)
     }
 
@@ -183,7 +187,7 @@ impl Door {
     /// Like [`Self::offer`], for an HTTP client at `address`. `key` is the node's own key, because the node submits on
     /// the client's behalf.
     pub fn offer_from(&self, address: IpAddr, key: PublicKey, bytes: Vec<u8>, reply: Reply) {
-        self.push(Lane::Caller(address), key, bytes, reply);
+        self.push(Lane::Http(address), key, bytes, reply);
     }
 
     fn push(&self, lane: Lane, key: PublicKey, bytes: Vec<u8>, reply: Reply) {
@@ -191,10 +195,10 @@ impl Door {
         let bringer = Bringer::Client { key, reply };
         let admission = Admission { bytes, bringer, since };
         let mut queue = lock(&self.queue);
-        if !queue.served {
+        if !queue.has_receiver {
             return; // dropping the responder tells the client that the node is stopping
         }
-        let in_time = queue.flow.wait_ms(queue.waiting.ahead(&lane)) <= ADMISSION_WAIT_MS;
+        let in_time = queue.drain_rate.wait_ms(queue.waiting.ahead(&lane)) <= ADMISSION_WAIT_MS;
         let taken = if in_time {
             queue.waiting.push(lane, admission, length)
         } else {
@@ -202,27 +206,32 @@ impl Door {
         };
         let Err(refused) = taken else {
             drop(queue);
-            return self.ring();
+            return self.notify();
         };
-        let wait = queue.flow.wait_ms(queue.waiting.held().items);
+        let wait = queue.drain_rate.wait_ms(queue.waiting.held().items);
         drop(queue);
         let busy = Rejection::Busy {
-            retry_after_ms: wait.clamp(RETRY_AFTER_MS, RETRY_AFTER_MOST_MS),
+            retry_after_ms: wait.clamp(RETRY_AFTER_MS, MAX_RETRY_AFTER_MS),
         };
         refused.bringer.reply(Answer::Rejected(busy));
     }
 
     /// Queues transactions forwarded by a peer. Returns the ids of those that did not fit.
-    pub fn forwarded(&self, slot: Slot, session: SessionId, transactions: Vec<TransactionBytes>) -> Vec<TransactionId> {
+    pub fn offer_forwarded(
+        &self,
+        slot: Slot,
+        session: SessionId,
+        transactions: Vec<TransactionBytes>,
+    ) -> Vec<TransactionId> {
         let since = Instant::now();
         let members = self.members.now();
         let mut refused = Vec::new();
         let mut queue = lock(&self.queue);
-        if !queue.served {
+        if !queue.has_receiver {
             // The node is stopping. The peer will notice when the session ends.
             return refused;
         }
-        let believed = !queue.liars.contains(&slot);
+        let believed = !queue.untrusted_peers.contains(&slot);
         for bytes in transactions.into_iter().map(TransactionBytes::into_vec) {
             let sender = SignedTransaction::claimed_sender(&bytes).filter(|_| believed);
             let member = sender.filter(|sender| members.member(sender).is_some());
@@ -236,21 +245,21 @@ impl Door {
             );
         }
         drop(queue);
-        self.ring();
+        self.notify();
         refused
     }
 
-    fn ring(&self) {
+    fn notify(&self) {
         // This fails only if a notification is already pending, or if the receiver was dropped and has answered all
         // submissions.
-        let _rung = self.bell.try_send(());
+        let _rung = self.wakeup.try_send(());
     }
 }
 
 impl Inside {
     /// Blocks until transactions are queued, and returns at most one batch of them. Returns `None` once the queue is
     /// empty and every sender is dropped.
-    pub fn batch(&self) -> Option<Vec<Admission>> {
+    pub fn next_batch(&self) -> Option<Vec<Admission>> {
         loop {
             let mut queue = lock(&self.queue);
             let (mut batch, mut bytes) = (Vec::new(), 0_usize);
@@ -262,19 +271,19 @@ impl Inside {
                 bytes = bytes.saturating_add(length);
             }
             let left = queue.waiting.held().items;
-            queue.flow.passed(Instant::now(), batch.len(), left);
+            queue.drain_rate.record_batch(Instant::now(), batch.len(), left);
             drop(queue);
             if !batch.is_empty() {
                 return Some(batch);
             }
-            self.bell.recv().ok()?;
+            self.wakeup.recv().ok()?;
         }
     }
 
     /// Marks a peer that forwarded a transaction with an invalid signature. From now on, everything it forwards shares
     /// one sub-queue.
-    pub fn disbelieve(&self, slot: Slot) {
-        if lock(&self.queue).liars.insert(slot) {
+    pub fn mark_untrusted(&self, slot: Slot) {
+        if lock(&self.queue).untrusted_peers.insert(slot) {
             tracing::error!(from = %slot,
                 "peer forwarded a transaction with an invalid signature; all its transactions now share one quota");
         }
@@ -286,8 +295,8 @@ impl Drop for Inside {
     /// a timeout.
     fn drop(&mut self) {
         let mut queue = lock(&self.queue);
-        queue.served = false;
-        let left = std::mem::replace(&mut queue.waiting, FairQueue::new(ADMISSION_ROOM));
+        queue.has_receiver = false;
+        let left = std::mem::replace(&mut queue.waiting, FairQueue::new(INGRESS_CAPACITY));
         drop(queue);
         drop(left);
     }
@@ -313,7 +322,7 @@ mod tests {
 
     use super::*;
 
-    const FLOOD: usize = ADMISSION_ROOM.items;
+    const FLOOD: usize = INGRESS_CAPACITY.items;
 
     fn key(seed: u8) -> PublicKey {
         SecretKey::from_seed([seed; 32]).public()
@@ -377,7 +386,7 @@ mod tests {
     fn forward(door: &Door, peer: u32, seed: u8, count: usize) -> Vec<TransactionId> {
         let bytes = signed(seed).bytes().to_vec();
         let transactions = vec![TransactionBytes::from(bytes); count];
-        door.forwarded(Slot(peer), SessionId(1), transactions)
+        door.offer_forwarded(Slot(peer), SessionId(1), transactions)
     }
 
     fn names(admission: &Admission, seed: u8) -> bool {
@@ -396,7 +405,7 @@ mod tests {
         ));
         let mut waiting = offer(&door, modest, vec![2; 100]);
         assert!(waiting.try_recv().is_err(), "there is room for others");
-        let first = inside.batch().unwrap();
+        let first = inside.next_batch().unwrap();
         assert_eq!(first.len(), ADMISSION_BATCH);
         assert!(
             first.iter().any(|admission| admission.bytes == [2; 100]),
@@ -407,7 +416,7 @@ mod tests {
     #[test]
     fn who_would_wait_too_long_is_told_so_while_there_is_room_and_let_in_again_when_it_goes_faster() {
         let (door, inside) = opened();
-        lock(&door.queue).flow.nanos = 10_000_000;
+        lock(&door.queue).drain_rate.nanos = 10_000_000;
         let let_in = |seed| {
             let mut offers = std::iter::repeat_with(|| offer(&door, key(seed), vec![seed; 100]));
             offers.position(|mut answered| answered.try_recv().is_ok()).unwrap()
@@ -419,7 +428,7 @@ mod tests {
         );
         let mut last = 0;
         for _ in 0..20 {
-            while inside.batch().is_some_and(|batch| batch.len() == ADMISSION_BATCH) {}
+            while inside.next_batch().is_some_and(|batch| batch.len() == ADMISSION_BATCH) {}
             last = let_in(1);
         }
         assert!(last > 100, "{last}");
@@ -429,8 +438,8 @@ mod tests {
     fn the_last_one_of_a_burst_is_not_charged_with_the_time_of_all_before_it() {
         let wait_after = |last_batch| {
             let (mut flow, begun) = (Flow { last: None, nanos: 0 }, Instant::now());
-            flow.passed(begun, ADMISSION_BATCH, last_batch);
-            flow.passed(begun + Duration::from_millis(16), last_batch, 0);
+            flow.record_batch(begun, ADMISSION_BATCH, last_batch);
+            flow.record_batch(begun + Duration::from_millis(16), last_batch, 0);
             flow.wait_ms(FLOOD)
         };
         assert_eq!(wait_after(1), wait_after(ADMISSION_BATCH));
@@ -443,7 +452,7 @@ mod tests {
         let large = || offer(&door, key(1), vec![1; ADMISSION_BATCH_BYTES / 8]);
         let _waiting: Vec<_> = std::iter::repeat_with(large).take(20).collect();
         drop(door);
-        let batches: Vec<_> = std::iter::from_fn(|| Some(inside.batch()?.len())).collect();
+        let batches: Vec<_> = std::iter::from_fn(|| Some(inside.next_batch()?.len())).collect();
         assert_eq!(batches, [8, 8, 4]);
     }
 
@@ -473,7 +482,7 @@ mod tests {
         assert!(refused.iter().all(|id| *id == signed(1).id()));
         assert!(forward(&door, 1, 2, 10).is_empty());
         assert!(forward(&door, 2, 1, 10).is_empty());
-        let first = inside.batch().unwrap();
+        let first = inside.next_batch().unwrap();
         assert_eq!(first.iter().filter(|admission| names(admission, 2)).count(), 10);
         let of_two = |admission: &&Admission| matches!(admission.bringer, Bringer::Peer { slot: Slot(2), .. });
         assert_eq!(first.iter().filter(of_two).count(), 10, "whoever forwards it");
@@ -491,7 +500,7 @@ mod tests {
             offer(&door, key(1), vec![1; 100]).try_recv().is_err(),
             "and so is its own"
         );
-        inside.disbelieve(Slot(1));
+        inside.mark_untrusted(Slot(1));
         forward(&door, 1, 2, FLOOD);
         let refused: usize = (3..=10).map(|seed| forward(&door, 1, seed, 10).len()).sum();
         assert_eq!(refused, 80, "all that it forwards has one share");
@@ -512,8 +521,8 @@ mod tests {
         let (door, inside) = opened();
         forward(&door, 1, 1, 1);
         drop(door);
-        assert_eq!(inside.batch().map(|batch| batch.len()), Some(1));
-        assert!(inside.batch().is_none());
+        assert_eq!(inside.next_batch().map(|batch| batch.len()), Some(1));
+        assert!(inside.next_batch().is_none());
     }
 
     #[test]

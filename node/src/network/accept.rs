@@ -10,7 +10,7 @@ use quinn::Incoming;
 use quipu_client::protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CloseCode};
 use quipu_client::transport::close::close;
 use quipu_client::transport::quic;
-use quipu_client::transport::tls::{protocol, proven_key};
+use quipu_client::transport::tls::{negotiated_protocol, proven_key};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -43,12 +43,12 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             let _ = incoming.retry();
             continue;
         }
-        tokio::spawn(admit(Arc::clone(&shared), incoming, permit));
+        tokio::spawn(handle_incoming(Arc::clone(&shared), incoming, permit));
     }
 }
 
 /// Completes the handshake, and dispatches the connection by its ALPN protocol.
-async fn admit(shared: Arc<Shared>, incoming: Incoming, permit: OwnedSemaphorePermit) {
+async fn handle_incoming(shared: Arc<Shared>, incoming: Incoming, permit: OwnedSemaphorePermit) {
     let Ok(connecting) = incoming.accept() else {
         return;
     };
@@ -65,14 +65,14 @@ async fn admit(shared: Arc<Shared>, incoming: Incoming, permit: OwnedSemaphorePe
         }
     };
     drop(permit);
-    let (Some(key), Some(spoken)) = (proven_key(&connection), protocol(&connection)) else {
+    let (Some(key), Some(spoken)) = (proven_key(&connection), negotiated_protocol(&connection)) else {
         close(&connection, CloseCode::Protocol);
         return;
     };
     match spoken.as_slice() {
-        CLIENT_ALPN | CLIENT_ALPN_2 => client(&shared, key, connection).await,
+        CLIENT_ALPN | CLIENT_ALPN_2 => serve_client(&shared, key, connection).await,
         PEER_ALPN => {
-            if let Some(slot) = peer(&shared, key, &connection) {
+            if let Some(slot) = authorise_peer(&shared, key, &connection) {
                 let dialler = Peer {
                     slot,
                     key,
@@ -82,8 +82,8 @@ async fn admit(shared: Arc<Shared>, incoming: Incoming, permit: OwnedSemaphorePe
             }
         }
         BULK_ALPN => {
-            if let Some(slot) = peer(&shared, key, &connection) {
-                bulk::accepted(&shared, slot, &connection).await;
+            if let Some(slot) = authorise_peer(&shared, key, &connection) {
+                bulk::handshake_incoming(&shared, slot, &connection).await;
             }
         }
         _ => close(&connection, CloseCode::Protocol),
@@ -92,11 +92,11 @@ async fn admit(shared: Arc<Shared>, incoming: Incoming, permit: OwnedSemaphorePe
 
 /// Returns the peer's slot and lets it open streams, if its key is known and it has a lower slot than this node.
 /// Otherwise closes the connection.
-fn peer(shared: &Shared, key: PublicKey, connection: &quinn::Connection) -> Option<Slot> {
+fn authorise_peer(shared: &Shared, key: PublicKey, connection: &quinn::Connection) -> Option<Slot> {
     let slot = shared.directory.borrow().slot_of(&key);
     match slot {
         Some(slot) if slot < shared.settings.slot => {
-            quic::welcome_peer(connection);
+            quic::allow_peer_streams(connection);
             Some(slot)
         }
         Some(_) => {
@@ -104,30 +104,30 @@ fn peer(shared: &Shared, key: PublicKey, connection: &quinn::Connection) -> Opti
             None
         }
         None => {
-            stranger(key, connection);
+            refuse_unknown_key(key, connection);
             None
         }
     }
 }
 
 /// Serves a client connection, if its key is authorised and the connection limits allow it.
-async fn client(shared: &Arc<Shared>, key: PublicKey, connection: quinn::Connection) {
+async fn serve_client(shared: &Arc<Shared>, key: PublicKey, connection: quinn::Connection) {
     let known = shared.directory.borrow().members.contains(&key);
     if !known {
-        stranger(key, &connection);
+        refuse_unknown_key(key, &connection);
         return;
     }
-    let Some(ticket) = shared.clients.admit(key, shared.settings.max_clients) else {
+    let Some(ticket) = shared.clients.try_acquire(key, shared.settings.max_clients) else {
         tracing::warn!(client = %key, from = %connection.remote_address(), "too many clients; refused");
         close(&connection, CloseCode::Full);
         return;
     };
-    quic::welcome_client(&connection);
+    quic::allow_client_stream(&connection);
     client_connection::run(shared, key, connection).await;
     drop(ticket);
 }
 
-fn stranger(key: PublicKey, connection: &quinn::Connection) {
+fn refuse_unknown_key(key: PublicKey, connection: &quinn::Connection) {
     tracing::warn!(%key, from = %connection.remote_address(), "refused a connection from an unknown key");
     close(connection, CloseCode::Stranger);
 }

@@ -13,7 +13,7 @@ const DATAGRAM_OVERHEAD: u64 = 30;
 /// A link makes progress if it transmits this much between two samples. Heartbeats alone are less.
 const PROGRESS_BYTES: u64 = 1_200;
 /// The response to the last bytes can take this many round trips if a packet is lost.
-const ANSWER_ROUND_TRIPS: u32 = 3;
+const RESPONSE_ROUND_TRIPS: u32 = 3;
 
 /// The cumulative bytes queued and transmitted in a session.
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,7 +54,7 @@ impl Backlog {
         let had_backlog = self.bytes > 0;
         self.bytes = self.bytes.saturating_add(queued).saturating_sub(transmitted);
         if had_backlog && transmitted >= PROGRESS_BYTES {
-            self.busy_until = now.checked_add(round_trip.saturating_mul(ANSWER_ROUND_TRIPS));
+            self.busy_until = now.checked_add(round_trip.saturating_mul(RESPONSE_ROUND_TRIPS));
         }
         self.busy_until.is_some_and(|until| now <= until)
     }

@@ -19,11 +19,11 @@ use super::PeerAddress;
 use super::context::Shared;
 use super::dial::connect;
 use super::peers::{Session, SessionTag};
-use super::session::{End, accept, begin, end_of, preamble};
+use super::session::{End, accept, close_code_for, open_stream, preamble};
 use crate::protocol::peer::BULK_ALPN;
 
 /// Pause before a broken bulk connection is dialled again.
-const PAUSE: Duration = Duration::from_millis(500);
+const REDIAL_DELAY: Duration = Duration::from_millis(500);
 
 /// A bulk connection with its streams open.
 #[derive(Debug)]
@@ -34,31 +34,31 @@ pub(crate) struct Lane {
 }
 
 /// Maintains the bulk connection on the dialling side, until the session ends.
-pub(crate) async fn keep(shared: Arc<Shared>, session: Arc<Session>, address: PeerAddress) -> End {
+pub(crate) async fn maintain(shared: Arc<Shared>, session: Arc<Session>, address: PeerAddress) -> End {
     loop {
         if let Ok(connection) = connect(&shared, &address, BULK_ALPN).await {
             match timeout(
                 shared.settings.handshake_timeout,
-                dialled(&shared, &session, &connection),
+                handshake_outgoing(&shared, &session, &connection),
             )
             .await
             {
                 Ok(Ok(lane)) => {
-                    session.lanes.send(lane).await.ok()?;
+                    session.bulk_connections.send(lane).await.ok()?;
                     connection.closed().await;
                 }
                 Ok(Err(end)) => close(&connection, end.unwrap_or(CloseCode::Protocol)),
                 Err(_) => close(&connection, CloseCode::Protocol),
             }
         }
-        sleep(jittered(PAUSE)).await;
+        sleep(jittered(REDIAL_DELAY)).await;
     }
 }
 
 /// The dialling side's handshake: sends the session tag, and checks that the peer echoes it.
-async fn dialled(shared: &Shared, session: &Session, connection: &quinn::Connection) -> Result<Lane, End> {
-    let stream = name(shared, session.slot, &session.tag, connection).await?;
-    let (reader, tag) = named(shared, session.slot, connection).await?;
+async fn handshake_outgoing(shared: &Shared, session: &Session, connection: &quinn::Connection) -> Result<Lane, End> {
+    let stream = send_tag(shared, session.slot, &session.tag, connection).await?;
+    let (reader, tag) = receive_tag(shared, session.slot, connection).await?;
     if tag != session.tag {
         return Err(Some(CloseCode::Protocol));
     }
@@ -70,17 +70,21 @@ async fn dialled(shared: &Shared, session: &Session, connection: &quinn::Connect
 }
 
 /// The accepting side's handshake: finds the session by its tag, and attaches the connection to it.
-pub(crate) async fn accepted(shared: &Shared, slot: Slot, connection: &quinn::Connection) {
+pub(crate) async fn handshake_incoming(shared: &Shared, slot: Slot, connection: &quinn::Connection) {
     let joined = async {
-        let (reader, tag) = named(shared, slot, connection).await?;
+        let (reader, tag) = receive_tag(shared, slot, connection).await?;
         let session = shared.peers.find(slot, &tag).ok_or(Some(CloseCode::Replaced))?;
-        let stream = name(shared, slot, &tag, connection).await?;
+        let stream = send_tag(shared, slot, &tag, connection).await?;
         let lane = Lane {
             connection: connection.clone(),
             stream,
             reader,
         };
-        session.lanes.send(lane).await.map_err(|_| Some(CloseCode::Replaced))
+        session
+            .bulk_connections
+            .send(lane)
+            .await
+            .map_err(|_| Some(CloseCode::Replaced))
     };
     let code = match timeout(shared.settings.handshake_timeout, joined).await {
         Ok(Ok(())) => return,
@@ -90,22 +94,27 @@ pub(crate) async fn accepted(shared: &Shared, slot: Slot, connection: &quinn::Co
     close(connection, code);
 }
 
-async fn name(shared: &Shared, to: Slot, tag: &SessionTag, connection: &quinn::Connection) -> Result<SendStream, End> {
+async fn send_tag(
+    shared: &Shared,
+    to: Slot,
+    tag: &SessionTag,
+    connection: &quinn::Connection,
+) -> Result<SendStream, End> {
     let mut first = framed(&preamble(shared, to)).to_vec();
     first.extend_from_slice(&framed(tag));
-    begin(connection, &first.into()).await.ok_or(None)
+    open_stream(connection, &first.into()).await.ok_or(None)
 }
 
-async fn named(
+async fn receive_tag(
     shared: &Shared,
     from: Slot,
     connection: &quinn::Connection,
 ) -> Result<(FrameReader<RecvStream>, SessionTag), End> {
     let stream = connection.accept_uni().await.map_err(|_| None)?;
     let mut reader = accept(shared, from, stream).await?;
-    match reader.value::<SessionTag>().await {
+    match reader.next_value::<SessionTag>().await {
         Ok(Some(tag)) => Ok((reader, tag)),
         Ok(None) => Err(Some(CloseCode::Protocol)),
-        Err(error) => Err(end_of(&error)),
+        Err(error) => Err(close_code_for(&error)),
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream, VarInt};
 use quipu_client::protocol::{
-    Answer, AnyCall, Call, CloseCode, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, MAX_WAITING_REQUESTS, RETRY_AFTER_MS,
+    Answer, AnyCall, Call, CloseCode, MAX_PENDING_REQUESTS, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES, RETRY_AFTER_MS,
     Rejection, Response, Unavailable,
 };
 use quipu_client::transport::close::close;
@@ -25,23 +25,23 @@ use tokio::time::timeout;
 
 use super::CallHandler;
 use super::context::Shared;
-use super::session::{End, end_of};
+use super::session::{End, close_code_for};
 use crate::protocol::responder::Reply;
 
 /// Maximum total size of a connection's pending requests, in bytes.
 const REQUEST_BUDGET: usize = 64 * 1024 * 1024;
 /// Maximum total size of a connection's reserved and unwritten responses, in bytes.
-const ANSWER_BUDGET: usize = 32 * 1024 * 1024;
+const RESPONSE_BUDGET: usize = 32 * 1024 * 1024;
 /// Maximum number of long-polling requests ([`RequestBody::waits`]) per connection.
 const MAX_AWAITS: usize = 64;
 /// Maximum size of a response that carries no value, page, proof or block, in bytes.
-const SMALL_ANSWER: usize = 4 * 1024;
+const SMALL_RESPONSE_BYTES: usize = 4 * 1024;
 /// Maximum size of the response to [`RequestBody::Measures`], with all histogram buckets and threads present.
-const LONGEST_MEASURES: usize = 128 * 1024;
+const MAX_METRICS_RESPONSE_BYTES: usize = 128 * 1024;
 /// Maximum number of responses per write, and of *busy* responses waiting to be written.
-const OUTGOING: usize = 512;
+const RESPONSE_BATCH: usize = 512;
 
-const _: () = assert!(MAX_WAITING_REQUESTS * SMALL_ANSWER <= ANSWER_BUDGET);
+const _: () = assert!(MAX_PENDING_REQUESTS * SMALL_RESPONSE_BYTES <= RESPONSE_BUDGET);
 
 /// The resource limits of one connection.
 struct Budget {
@@ -62,18 +62,18 @@ struct Charge {
 impl Budget {
     fn new() -> Self {
         Self {
-            waiting: Arc::new(Semaphore::new(MAX_WAITING_REQUESTS)),
+            waiting: Arc::new(Semaphore::new(MAX_PENDING_REQUESTS)),
             requests: Arc::new(Semaphore::new(REQUEST_BUDGET)),
-            answers: Arc::new(Semaphore::new(ANSWER_BUDGET)),
+            answers: Arc::new(Semaphore::new(RESPONSE_BUDGET)),
             awaits: Arc::new(Semaphore::new(MAX_AWAITS)),
-            refusals: Arc::new(Semaphore::new(OUTGOING)),
+            refusals: Arc::new(Semaphore::new(RESPONSE_BATCH)),
         }
     }
 
     /// Reserves capacity for a request of `bytes` bytes. Returns `None` if the client must retry later.
-    fn charge(&self, call: &AnyCall, bytes: usize) -> Option<Charge> {
+    fn try_reserve(&self, call: &AnyCall, bytes: usize) -> Option<Charge> {
         let bytes = u32::try_from(bytes).ok()?;
-        let waits = call.waits();
+        let waits = call.is_long_poll();
         Some(Charge {
             _waiting: Arc::clone(&self.waiting).try_acquire_owned().ok()?,
             _request: Arc::clone(&self.requests).try_acquire_many_owned(bytes).ok()?,
@@ -101,7 +101,7 @@ pub(crate) async fn run(shared: &Arc<Shared>, caller: PublicKey, connection: qui
             close(&connection, code);
             return;
         }
-        () = shared.until_not(|directory| directory.members.contains(&caller)) => {
+        () = shared.wait_while(|directory| directory.members.contains(&caller)) => {
             close(&connection, CloseCode::Stranger);
             return;
         }
@@ -123,7 +123,7 @@ pub(crate) async fn run(shared: &Arc<Shared>, caller: PublicKey, connection: qui
         end = client.read(reader, &mut calls) => (end, end.is_none()),
         _ = &mut writer => (None, false),
         code = shared.closed() => (Some(code), code == CloseCode::Stopping),
-        () = shared.until_not(|directory| directory.members.contains(&caller)) => (Some(CloseCode::Stranger), false),
+        () = shared.wait_while(|directory| directory.members.contains(&caller)) => (Some(CloseCode::Stranger), false),
     };
     if drain && connection.close_reason().is_none() {
         let drained = async {
@@ -158,7 +158,7 @@ impl Service {
             let bytes = match reader.next().await {
                 Ok(Some(bytes)) => bytes,
                 Ok(None) => return None,
-                Err(error) => return end_of(&error),
+                Err(error) => return close_code_for(&error),
             };
             let (number, call) = match AnyCall::decode_request(&bytes) {
                 Ok(request) => request,
@@ -167,14 +167,14 @@ impl Service {
                     return Some(CloseCode::Protocol);
                 }
             };
-            match self.budget.charge(&call, bytes.len()) {
-                Some(charge) => self.begin(number, call, charge, calls),
-                None => self.busy(number, &call).await?,
+            match self.budget.try_reserve(&call, bytes.len()) {
+                Some(charge) => self.dispatch(number, call, charge, calls),
+                None => self.respond_busy(number, &call).await?,
             }
         }
     }
 
-    fn begin(&self, number: u64, call: AnyCall, charge: Charge, calls: &mut JoinSet<()>) {
+    fn dispatch(&self, number: u64, call: AnyCall, charge: Charge, calls: &mut JoinSet<()>) {
         let outgoing = self.outgoing.clone();
         let caller = self.caller;
         if let AnyCall::Base(Call::Submit { transaction }) = call {
@@ -189,7 +189,7 @@ impl Service {
         let handler = Arc::clone(&self.handler);
         let answers = Arc::clone(&self.budget.answers);
         calls.spawn(async move {
-            let Ok(mut room) = answers.acquire_many_owned(longest_answer(&call)).await else {
+            let Ok(mut room) = answers.acquire_many_owned(max_response_bytes(&call)).await else {
                 return;
             };
             let answer = match call {
@@ -206,7 +206,7 @@ impl Service {
     }
 
     /// Responds with *busy*. If the client is not reading its responses, this waits, which stops reading its requests.
-    async fn busy(&self, number: u64, call: &AnyCall) -> Option<()> {
+    async fn respond_busy(&self, number: u64, call: &AnyCall) -> Option<()> {
         let answer = match call {
             AnyCall::Base(Call::Submit { .. }) => Answer::Rejected(Rejection::Busy {
                 retry_after_ms: RETRY_AFTER_MS,
@@ -221,25 +221,25 @@ impl Service {
 }
 
 /// The bytes to reserve for the response to `call`.
-fn longest_answer(call: &AnyCall) -> u32 {
+fn max_response_bytes(call: &AnyCall) -> u32 {
     let bytes = match call {
-        AnyCall::Base(call) => longest_base_answer(call),
+        AnyCall::Base(call) => max_base_response_bytes(call),
         AnyCall::Extended(_) => MAX_RESPONSE_BYTES,
     };
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
-const fn longest_base_answer(call: &Call) -> usize {
+const fn max_base_response_bytes(call: &Call) -> usize {
     match call {
         Call::Submit { .. } | Call::Lookup { .. } | Call::Status | Call::Change { .. } | Call::Transfer { .. } => {
-            SMALL_ANSWER
+            SMALL_RESPONSE_BYTES
         }
-        Call::Measures => LONGEST_MEASURES,
-        Call::Get { .. } => MAX_TRANSACTION_BYTES.saturating_add(SMALL_ANSWER),
-        Call::Prove { .. } => MAX_RECEIPT_BYTES.saturating_add(SMALL_ANSWER),
-        Call::ProveState { .. } => MAX_PROOF_BYTES.saturating_add(SMALL_ANSWER),
+        Call::Measures => MAX_METRICS_RESPONSE_BYTES,
+        Call::Get { .. } => MAX_TRANSACTION_BYTES.saturating_add(SMALL_RESPONSE_BYTES),
+        Call::Prove { .. } => MAX_RECEIPT_BYTES.saturating_add(SMALL_RESPONSE_BYTES),
+        Call::ProveState { .. } => MAX_PROOF_BYTES.saturating_add(SMALL_RESPONSE_BYTES),
         // These may wait a long time, so they reserve little. `MAX_AWAITS` bounds their number instead.
-        Call::Await { .. } | Call::AwaitCertified { .. } | Call::Backup { .. } => SMALL_ANSWER,
+        Call::Await { .. } | Call::AwaitCertified { .. } | Call::Backup { .. } => SMALL_RESPONSE_BYTES,
         Call::Scan { .. } | Call::History { .. } | Call::Block { .. } | Call::Membership | Call::Supply(_) => {
             MAX_RESPONSE_BYTES
         }
@@ -266,7 +266,7 @@ async fn write(mut stream: SendStream, mut answers: mpsc::UnboundedReceiver<Outg
     let mut taken = Vec::new();
     loop {
         let count = tokio::select! {
-            count = answers.recv_many(&mut taken, OUTGOING) => count,
+            count = answers.recv_many(&mut taken, RESPONSE_BATCH) => count,
             _ = stream.stopped() => return,
         };
         if count == 0 {

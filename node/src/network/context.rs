@@ -40,7 +40,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// The idle timeout and keep-alive interval from the settings.
-    pub(crate) const fn times(&self) -> Times {
+    pub(crate) const fn read_schedstat(&self) -> Times {
         Times {
             idle: self.settings.idle_timeout,
             keep_alive: Some(self.settings.keep_alive),
@@ -56,7 +56,7 @@ impl Shared {
     }
 
     /// Waits until the directory no longer satisfies `holds`.
-    pub(crate) async fn until_not(&self, holds: impl Fn(&Directory) -> bool + Send) {
+    pub(crate) async fn wait_while(&self, holds: impl Fn(&Directory) -> bool + Send) {
         let mut directory = self.directory.clone();
         if directory.wait_for(|directory| !holds(directory)).await.is_err() {
             // The sender is gone, so the directory will never change again.
@@ -96,7 +96,7 @@ impl Clients {
 
     /// Counts a connection until the returned permit is dropped. Returns `None` if the total has reached `max`, or the
     /// key has reached its own limit.
-    pub(crate) fn admit(self: &Arc<Self>, key: PublicKey, max: usize) -> Option<ClientTicket> {
+    pub(crate) fn try_acquire(self: &Arc<Self>, key: PublicKey, max: usize) -> Option<ClientTicket> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let own = counts.by_key.get(&key).copied().unwrap_or_default();
         if counts.all >= max || own >= MAX_CONNECTIONS_PER_CLIENT {

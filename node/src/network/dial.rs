@@ -30,11 +30,11 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// result.
 const DNS_WAIT: Duration = Duration::from_secs(2);
 /// The initial backoff after a failed dial, and the fixed delay after an unanswered one.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
 /// The maximum backoff.
-const LAST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// A session that lasts longer than this resets the backoff.
-const GOOD_SESSION: Duration = Duration::from_secs(2);
+const STABLE_SESSION_TIME: Duration = Duration::from_secs(2);
 /// Maximum number of failure reasons remembered per peer to suppress repeated log lines.
 const MAX_REASONS: usize = 16;
 
@@ -46,7 +46,7 @@ pub(crate) enum DialError {
     #[error("the node at {0} has an unexpected key, {1}")]
     OtherKey(SocketAddr, PublicKey),
     #[error("no answer")]
-    Silent,
+    NoResponse,
     #[error("closed with {0:?}")]
     Closed(CloseCode),
     #[error("{0}")]
@@ -61,7 +61,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         let now = Arc::clone(&directory.borrow_and_update());
         for peer in &now.peers {
             if peer.slot > shared.settings.slot && begun.insert(peer.slot) {
-                tokio::spawn(keep(Arc::clone(&shared), peer.slot));
+                tokio::spawn(maintain_session(Arc::clone(&shared), peer.slot));
             }
         }
         tokio::select! {
@@ -74,12 +74,12 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 }
 
 /// Maintains a session with one peer until the network is closed.
-async fn keep(shared: Arc<Shared>, slot: Slot) {
-    let mut pause = FIRST_PAUSE;
+async fn maintain_session(shared: Arc<Shared>, slot: Slot) {
+    let mut pause = MIN_BACKOFF;
     let mut said = BTreeSet::new();
     for attempt in 0_usize.. {
         let peer = tokio::select! {
-            peer = known(&shared, slot, attempt) => peer,
+            peer = wait_for_address(&shared, slot, attempt) => peer,
             _ = shared.closed() => return,
         };
         let dialled = tokio::select! {
@@ -100,21 +100,21 @@ async fn keep(shared: Arc<Shared>, slot: Slot) {
                 if was_up {
                     said.clear();
                 } else {
-                    tell(slot, &address, &refusal(&kept), &mut said);
+                    log_dial_error(slot, &address, &close_error(&kept), &mut said);
                 }
-                if was_up && begun.elapsed() > GOOD_SESSION {
-                    FIRST_PAUSE
+                if was_up && begun.elapsed() > STABLE_SESSION_TIME {
+                    MIN_BACKOFF
                 } else {
-                    longer(pause)
+                    next_backoff(pause)
                 }
             }
             Err(error) => {
-                let next = if matches!(error, DialError::Silent) {
-                    FIRST_PAUSE
+                let next = if matches!(error, DialError::NoResponse) {
+                    MIN_BACKOFF
                 } else {
-                    longer(pause)
+                    next_backoff(pause)
                 };
-                tell(slot, &address, &error, &mut said);
+                log_dial_error(slot, &address, &error, &mut said);
                 next
             }
         };
@@ -126,7 +126,7 @@ async fn keep(shared: Arc<Shared>, slot: Slot) {
 }
 
 /// Logs why a peer is unreachable, once for each address and reason.
-fn tell(slot: Slot, address: &str, error: &DialError, said: &mut BTreeSet<(String, String)>) {
+fn log_dial_error(slot: Slot, address: &str, error: &DialError, said: &mut BTreeSet<(String, String)>) {
     if said.len() >= MAX_REASONS {
         said.clear();
     }
@@ -137,30 +137,30 @@ fn tell(slot: Slot, address: &str, error: &DialError, said: &mut BTreeSet<(Strin
 }
 
 /// Why a connection that completed its handshake did not become a session.
-fn refusal(connection: &quinn::Connection) -> DialError {
+fn close_error(connection: &quinn::Connection) -> DialError {
     match connection.close_reason() {
         Some(error) => dial_error(&error),
-        None => DialError::Silent,
+        None => DialError::NoResponse,
     }
 }
 
 fn dial_error(error: &quinn::ConnectionError) -> DialError {
     match (CloseCode::from_error(error), error) {
         (Some(code), _) => DialError::Closed(code),
-        (None, quinn::ConnectionError::TimedOut | quinn::ConnectionError::Reset) => DialError::Silent,
+        (None, quinn::ConnectionError::TimedOut | quinn::ConnectionError::Reset) => DialError::NoResponse,
         (None, other) => DialError::Refused(other.to_string()),
     }
 }
 
 /// Waits until the peer is in the directory. If it has several keys or addresses, successive attempts rotate through
 /// them.
-async fn known(shared: &Shared, slot: Slot, attempt: usize) -> PeerAddress {
+async fn wait_for_address(shared: &Shared, slot: Slot, attempt: usize) -> PeerAddress {
     loop {
         let found = shared.directory.borrow().peer(slot, attempt).cloned();
         if let Some(peer) = found {
             return peer;
         }
-        shared.until_not(|directory| directory.peer(slot, 0).is_none()).await;
+        shared.wait_while(|directory| directory.peer(slot, 0).is_none()).await;
     }
 }
 
@@ -170,12 +170,15 @@ pub(crate) async fn connect(shared: &Shared, peer: &PeerAddress, alpn: &[u8]) ->
     let limit = DIAL_TIMEOUT.max(shared.settings.handshake_timeout.mul_f64(0.5));
     let dial = |address| async move {
         let made = timeout(limit, handshake(shared, address, peer.key, alpn)).await;
-        made.unwrap_or(Err(DialError::Silent))
+        made.unwrap_or(Err(DialError::NoResponse))
     };
     first_to_connect(addresses, dial).await.map_err(|errors| {
         // Prefer an explicit error from one address to a timeout from another.
-        let is_silent = |error: &DialError| matches!(error, DialError::Silent);
-        errors.into_iter().min_by_key(is_silent).unwrap_or(DialError::Silent)
+        let is_silent = |error: &DialError| matches!(error, DialError::NoResponse);
+        errors
+            .into_iter()
+            .min_by_key(is_silent)
+            .unwrap_or(DialError::NoResponse)
     })
 }
 
@@ -188,13 +191,13 @@ async fn handshake(
     let refused = |error: &dyn std::fmt::Display| DialError::Refused(format!("{address}: {error}"));
     let (crypto, other_key) = shared.identity.client(key, alpn).map_err(|error| refused(&error))?;
     let mut config = ClientConfig::new(Arc::new(crypto));
-    config.transport_config(Arc::new(quic::dialling(shared.times())));
+    config.transport_config(Arc::new(quic::dial_config(shared.read_schedstat())));
     let listening = shared.endpoint.local_addr().map_err(|error| refused(&error))?;
     let is_dual_stack = listening.is_ipv6() && listening.ip().is_unspecified();
     let socket = if is_dual_stack || listening.is_ipv4() == address.is_ipv4() {
         shared.endpoint.clone()
     } else {
-        shared.outgoing.towards(address).map_err(|error| refused(&error))?
+        shared.outgoing.socket_for(address).map_err(|error| refused(&error))?
     };
     let connecting = socket.connect_with(config, address, SERVER_NAME);
     let connected = connecting.map_err(|error| refused(&error))?.await;
@@ -204,6 +207,6 @@ async fn handshake(
     })
 }
 
-fn longer(pause: Duration) -> Duration {
-    pause.saturating_mul(2).min(LAST_PAUSE)
+fn next_backoff(pause: Duration) -> Duration {
+    pause.saturating_mul(2).min(MAX_BACKOFF)
 }

@@ -43,7 +43,7 @@ pub(crate) struct Session {
     pub(crate) log: Queue,
     pub(crate) bulk: Queue,
     /// Passes a new bulk connection, dialled or accepted, to the session's task.
-    pub(crate) lanes: mpsc::Sender<Lane>,
+    pub(crate) bulk_connections: mpsc::Sender<Lane>,
     /// The total size of all frames queued so far, in bytes.
     queued: AtomicU64,
     /// The backlog estimate, and the bulk connection whose traffic counts towards it.
@@ -80,9 +80,11 @@ impl Session {
         backlog.sample(self.totals(bulk.as_ref()), self.connection.rtt(), now)
     }
 
-    fn load(&self) -> SessionLoad {
+    fn stats(&self) -> SessionLoad {
         let counted = self.connection.stats();
-        let waiting = [&self.control, &self.log, &self.bulk].map(Queue::held).into_iter();
+        let waiting = [&self.control, &self.log, &self.bulk]
+            .map(Queue::queued_bytes)
+            .into_iter();
         let waiting = waiting.fold(0_usize, usize::saturating_add);
         SessionLoad {
             slot: self.slot,
@@ -152,7 +154,7 @@ impl Peers {
 
     /// Registers a connection as the peer's session. Also returns the session that it replaces, which the caller must
     /// close and wait for.
-    pub(crate) fn enter(
+    pub(crate) fn register(
         &self,
         slot: Slot,
         tag: SessionTag,
@@ -169,7 +171,7 @@ impl Peers {
             control: Queue::new(CONTROL_QUEUE),
             log: Queue::new(LOG_QUEUE),
             bulk: Queue::new(BULK_QUEUE),
-            lanes,
+            bulk_connections: lanes,
             queued: AtomicU64::new(0),
             backlog: Mutex::default(),
             ended: watch::Sender::new(false),
@@ -188,7 +190,7 @@ impl Peers {
         (session.tag == *tag).then_some(session)
     }
 
-    fn leave(&self, session: &Session) {
+    fn unregister(&self, session: &Session) {
         let mut sessions = self.lock();
         if sessions
             .current
@@ -228,7 +230,7 @@ impl Peers {
     #[must_use]
     pub fn load(&self) -> Vec<SessionLoad> {
         let sessions: Vec<_> = self.lock().current.values().cloned().collect();
-        let mut load: Vec<SessionLoad> = sessions.iter().map(|session| session.load()).collect();
+        let mut load: Vec<SessionLoad> = sessions.iter().map(|session| session.stats()).collect();
         load.sort_unstable_by_key(|session| session.slot);
         load
     }
@@ -242,14 +244,14 @@ pub(crate) struct Entered {
 
 impl Entered {
     /// Unregisters the session, so that no more frames can be queued on it.
-    pub(crate) fn leave(&self) {
-        self.peers.leave(&self.session);
+    pub(crate) fn unregister(&self) {
+        self.peers.unregister(&self.session);
     }
 }
 
 impl Drop for Entered {
     fn drop(&mut self) {
-        self.leave();
+        self.unregister();
         self.session.ended.send_replace(true);
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 /// A batch ends with the frame that takes it to this many bytes.
 const TAKE_BYTES: usize = 256 * 1024;
 /// Bytes charged for each frame in addition to its length, so that the number of empty frames is bounded too.
-const FRAME_COST: usize = 64;
+const FRAME_OVERHEAD: usize = 64;
 
 /// The send queue of one stream.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Queue {
     }
 
     /// The queued bytes, including the overhead per frame.
-    pub(crate) fn held(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.lock().bytes
     }
 
@@ -89,5 +89,5 @@ impl Queue {
 }
 
 fn cost(frame: &Bytes) -> usize {
-    frame.len().saturating_add(FRAME_COST)
+    frame.len().saturating_add(FRAME_OVERHEAD)
 }

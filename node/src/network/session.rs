@@ -31,7 +31,7 @@ pub(crate) const MAX_PREAMBLE_BYTES: usize = 64;
 /// The TLS exporter label for the session tag.
 const TAG_LABEL: &[u8] = b"quipu session";
 /// How long a `Down` event may wait for space in the event queue once the network is closing.
-const LAST_EVENT: Duration = Duration::from_millis(200);
+const DOWN_EVENT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The code with which to close a connection. `None` if the other side has disconnected or closed it already.
 pub(crate) type End = Option<CloseCode>;
@@ -73,17 +73,17 @@ pub(crate) async fn run(shared: &Arc<Shared>, peer: Peer, connection: quinn::Con
         return false;
     }
     let (lanes, lane) = mpsc::channel(1);
-    let (entered, replaced) = shared.peers.enter(peer.slot, tag, connection.clone(), lanes);
+    let (entered, replaced) = shared.peers.register(peer.slot, tag, connection.clone(), lanes);
     if let Some(replaced) = replaced {
         close(&replaced.connection, CloseCode::Replaced);
         replaced.ended().await;
     }
-    up_and_down(shared, &peer, &entered, streams, lane).await;
+    report_and_drive(shared, &peer, &entered, streams, lane).await;
     true
 }
 
 /// Reports `Up`, runs the session, and reports `Down`.
-async fn up_and_down(
+async fn report_and_drive(
     shared: &Arc<Shared>,
     peer: &Peer,
     entered: &Entered,
@@ -111,14 +111,14 @@ async fn up_and_down(
     let reason = session.connection.close_reason();
     let reason = reason.map_or_else(|| "open".to_owned(), |reason| reason.to_string());
     tracing::info!(peer = %slot, session = id.0, reason, code = ?end, "peer is down");
-    entered.leave();
+    entered.unregister();
     let down = shared.events.send(PeerEvent::Down { slot, session: id });
     tokio::pin!(down);
     tokio::select! {
         _ = &mut down => {}
         _ = shared.closed() => {
             // The receiver of the events may itself be waiting for the network to close, so do not wait forever.
-            let _ = timeout(LAST_EVENT, down).await;
+            let _ = timeout(DOWN_EVENT_TIMEOUT, down).await;
         }
     }
 }
@@ -126,10 +126,10 @@ async fn up_and_down(
 /// Opens this side's streams and reads the other side's first preamble.
 async fn open(shared: &Shared, slot: Slot, connection: &quinn::Connection) -> Result<Streams, End> {
     let preamble = framed(&preamble(shared, slot));
-    let control = begin(connection, &preamble).await.ok_or(None)?;
+    let control = open_stream(connection, &preamble).await.ok_or(None)?;
     // This fails only if the stream is closed, which the next write detects.
     let _ = control.set_priority(1);
-    let log = begin(connection, &preamble).await.ok_or(None)?;
+    let log = open_stream(connection, &preamble).await.ok_or(None)?;
     let first = connection.accept_uni().await.map_err(|_| None)?;
     let first = accept(shared, slot, first).await?;
     Ok(Streams { control, log, first })
@@ -146,7 +146,7 @@ pub(crate) fn preamble(shared: &Shared, to: Slot) -> Preamble {
 }
 
 /// Opens a stream and writes its first bytes.
-pub(crate) async fn begin(connection: &quinn::Connection, first: &Bytes) -> Option<SendStream> {
+pub(crate) async fn open_stream(connection: &quinn::Connection, first: &Bytes) -> Option<SendStream> {
     let mut stream = connection.open_uni().await.ok()?;
     stream.write_all(first).await.ok()?;
     Some(stream)
@@ -160,20 +160,20 @@ pub(crate) async fn accept(shared: &Shared, from: Slot, stream: RecvStream) -> R
         to: shared.settings.slot,
         ..preamble(shared, from)
     };
-    match reader.value::<Preamble>().await {
+    match reader.next_value::<Preamble>().await {
         Ok(Some(given)) if given == expected => Ok(reader),
         Ok(Some(given)) => {
             tracing::warn!(peer = %from, ?given, ?expected, "peer sent the wrong version, network or slot");
             Err(Some(CloseCode::Protocol))
         }
         Ok(None) => Err(Some(CloseCode::Protocol)),
-        Err(error) => Err(end_of(&error)),
+        Err(error) => Err(close_code_for(&error)),
     }
 }
 
 /// The close code for a failed read.
-pub(crate) fn end_of(error: &FrameError) -> End {
-    error.is_protocol().then_some(CloseCode::Protocol)
+pub(crate) fn close_code_for(error: &FrameError) -> End {
+    error.is_protocol_violation().then_some(CloseCode::Protocol)
 }
 
 /// Sends and receives frames until the session ends. All of the session's tasks have stopped when this returns.
@@ -191,9 +191,9 @@ async fn drive(
     let writing = Arc::clone(session);
     main.spawn(async move { write(log, &writing.log).await });
     main.spawn(read(Arc::clone(shared), Arc::clone(session), first));
-    main.spawn(read_second(Arc::clone(shared), Arc::clone(session)));
+    main.spawn(read_log_stream(Arc::clone(shared), Arc::clone(session)));
     if let Some(address) = peer.dialled.clone() {
-        main.spawn(bulk::keep(Arc::clone(shared), Arc::clone(session), address));
+        main.spawn(bulk::maintain(Arc::clone(shared), Arc::clone(session), address));
     }
     let mut second = Second::default();
     let end = loop {
@@ -203,7 +203,7 @@ async fn drive(
             Some(ended) = second.tasks.join_next(), if !second.tasks.is_empty() => {
                 second.stop(ended.unwrap_or(None).unwrap_or(CloseCode::Replaced)).await;
             }
-            () = shared.until_not(|directory| directory.slot_of(&peer.key) == Some(peer.slot)) => {
+            () = shared.wait_while(|directory| directory.slot_of(&peer.key) == Some(peer.slot)) => {
                 break Some(CloseCode::Stranger);
             }
             code = shared.closed() => break Some(code),
@@ -262,7 +262,7 @@ async fn write(mut stream: SendStream, queue: &Queue) -> End {
 }
 
 /// Accepts and reads the peer's second stream, which carries the log.
-async fn read_second(shared: Arc<Shared>, session: Arc<Session>) -> End {
+async fn read_log_stream(shared: Arc<Shared>, session: Arc<Session>) -> End {
     let stream = session.connection.accept_uni().await.ok()?;
     match accept(&shared, session.slot, stream).await {
         Ok(reader) => read(shared, session, reader).await,
@@ -277,7 +277,7 @@ async fn read(shared: Arc<Shared>, session: Arc<Session>, mut reader: FrameReade
         let bytes = match reader.next().await {
             Ok(Some(bytes)) => bytes,
             Ok(None) => return Some(CloseCode::Protocol),
-            Err(error) => return end_of(&error),
+            Err(error) => return close_code_for(&error),
         };
         let frame = match decode_frame(&bytes) {
             Ok(frame) => frame,

@@ -45,7 +45,7 @@ pub(crate) struct Echo;
 
 impl CallHandler for Echo {
     fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Reply) {
-        reply.give(Answer::Pending);
+        reply.respond(Answer::Pending);
     }
 
     fn call(&self, _caller: PublicKey, call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
@@ -236,7 +236,7 @@ impl Raw {
     pub(crate) fn parts(tls: rustls::ClientConfig) -> (quinn::Endpoint, quinn::ClientConfig) {
         let crypto = QuicClientConfig::try_from(tls).unwrap();
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
-        config.transport_config(Arc::new(quic::dialling(Times {
+        config.transport_config(Arc::new(quic::dial_config(Times {
             idle: Duration::from_secs(5),
             keep_alive: None,
         })));
@@ -298,7 +298,7 @@ impl CallHandler for Held {
         let mut open = self.open.subscribe();
         tokio::spawn(async move {
             open.wait_for(|open| *open).await.unwrap();
-            reply.give(Answer::Pending);
+            reply.respond(Answer::Pending);
         });
     }
 

@@ -89,13 +89,13 @@ impl EngineBlock for ChainBlock {
     }
 
     fn configuration(&self) -> Option<Configuration> {
-        self.block.membership().map(configuration)
+        self.block.membership().map(to_configuration)
     }
 }
 
 /// Converts a membership to the Raft engine's configuration: its voters, outgoing voters and learners.
 #[must_use]
-pub fn configuration(membership: &Membership) -> Configuration {
+pub fn to_configuration(membership: &Membership) -> Configuration {
     Configuration {
         voters: membership.voters().map(|node| node.slot).collect(),
         outgoing: membership.outgoing.iter().map(|node| node.slot).collect(),
@@ -150,13 +150,13 @@ pub fn with_blocks<A, B>(append: Append<A>, blocks: Vec<B>) -> Append<B> {
 /// Limits the leader's commit point to `last`, the last block that is passed to the engine. This is safe because every
 /// ancestor of a committed block is committed.
 #[must_use]
-pub fn clip(commit: BlockId, last: BlockId) -> BlockId {
+pub fn clamp_commit(commit: BlockId, last: BlockId) -> BlockId {
     if commit.height > last.height { last } else { commit }
 }
 
 /// Decodes the signature entries of a vote. Returns `None` if they are malformed or too many.
 #[must_use]
-pub(crate) fn vote_entries(signature: &VoteSignature) -> Option<Vec<SignatureEntry>> {
+pub(crate) fn decode_vote_entries(signature: &VoteSignature) -> Option<Vec<SignatureEntry>> {
     let entries: Vec<SignatureEntry> = quipu_ledger::codec::decode(&signature.0, VoteSignature::MAX_BYTES).ok()?;
     (entries.len() <= MAX_SIGNATURE_ENTRIES).then_some(entries)
 }

@@ -10,7 +10,7 @@ use quipu_client::protocol::{Answer, Unavailable};
 
 /// A handle that sends exactly one response to a waiting client.
 pub struct Reply {
-    tell: Option<Box<dyn FnOnce(Answer) + Send>>,
+    callback: Option<Box<dyn FnOnce(Answer) + Send>>,
     since: Instant,
 }
 
@@ -19,7 +19,7 @@ impl Reply {
     #[must_use]
     pub fn new(tell: impl FnOnce(Answer) + Send + 'static) -> Self {
         Self {
-            tell: Some(Box::new(tell)),
+            callback: Some(Box::new(tell)),
             since: Instant::now(),
         }
     }
@@ -31,12 +31,12 @@ impl Reply {
     }
 
     /// Sends the response.
-    pub fn give(mut self, answer: Answer) {
-        self.tell_once(answer);
+    pub fn respond(mut self, answer: Answer) {
+        self.respond_once(answer);
     }
 
-    fn tell_once(&mut self, answer: Answer) {
-        if let Some(tell) = self.tell.take() {
+    fn respond_once(&mut self, answer: Answer) {
+        if let Some(tell) = self.callback.take() {
             tell(answer);
         }
     }
@@ -44,7 +44,7 @@ impl Reply {
 
 impl Drop for Reply {
     fn drop(&mut self) {
-        self.tell_once(Answer::Unavailable(Unavailable::Stopping));
+        self.respond_once(Answer::Unavailable(Unavailable::Stopping));
     }
 }
 
@@ -69,7 +69,7 @@ mod tests {
             let heard = heard.clone();
             Reply::new(move |answer| heard.send(answer).unwrap())
         };
-        reply().give(Answer::Pending);
+        reply().respond(Answer::Pending);
         drop(reply());
         let stopping = Answer::Unavailable(Unavailable::Stopping);
         assert_eq!(answers.try_iter().collect::<Vec<_>>(), [Answer::Pending, stopping]);

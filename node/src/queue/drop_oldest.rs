@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// A bounded queue that drops its oldest item when full. Clones share the same queue.
 #[derive(Debug)]
 pub struct Youngest<T> {
-    most: usize,
+    capacity: usize,
     waiting: Arc<Mutex<VecDeque<T>>>,
 }
 
 impl<T> Clone for Youngest<T> {
     fn clone(&self) -> Self {
         Self {
-            most: self.most,
+            capacity: self.capacity,
             waiting: Arc::clone(&self.waiting),
         }
     }
@@ -26,7 +26,7 @@ impl<T> Youngest<T> {
     #[must_use]
     pub fn new(most: usize) -> Self {
         Self {
-            most,
+            capacity: most,
             waiting: Arc::default(),
         }
     }
@@ -34,7 +34,7 @@ impl<T> Youngest<T> {
     /// Appends an item, dropping the oldest if the queue is full.
     pub fn push(&self, item: T) {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        if waiting.len() >= self.most {
+        if waiting.len() >= self.capacity {
             waiting.pop_front();
         }
         waiting.push_back(item);

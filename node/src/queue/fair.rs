@@ -46,8 +46,8 @@ impl Room {
 #[derive(Debug)]
 pub struct Shares<K> {
     limit: Room,
-    held: Room,
-    each: HashMap<K, Room>,
+    used: Room,
+    by_sender: HashMap<K, Room>,
 }
 
 impl<K: Copy + Eq + Hash> Shares<K> {
@@ -56,8 +56,8 @@ impl<K: Copy + Eq + Hash> Shares<K> {
     pub fn new(limit: Room) -> Self {
         Self {
             limit,
-            held: Room::default(),
-            each: HashMap::new(),
+            used: Room::default(),
+            by_sender: HashMap::new(),
         }
     }
 
@@ -65,35 +65,35 @@ impl<K: Copy + Eq + Hash> Shares<K> {
     /// item limit.
     #[must_use]
     pub fn has_room(&self, sender: &K, bytes: usize) -> bool {
-        let own = self.each.get(sender).copied().unwrap_or_default();
-        let items = self.held.items.saturating_add(own.items);
-        let all = self.held.bytes.saturating_add(own.bytes).saturating_add(bytes);
+        let own = self.by_sender.get(sender).copied().unwrap_or_default();
+        let items = self.used.items.saturating_add(own.items);
+        let all = self.used.bytes.saturating_add(own.bytes).saturating_add(bytes);
         items < self.limit.items && (bytes == 0 || all <= self.limit.bytes)
     }
 
     /// Charges one item of `bytes` bytes to `sender`, without checking the quota.
-    pub fn take(&mut self, sender: K, bytes: usize) {
-        self.held.add(bytes);
-        self.each.entry(sender).or_default().add(bytes);
+    pub fn acquire(&mut self, sender: K, bytes: usize) {
+        self.used.add(bytes);
+        self.by_sender.entry(sender).or_default().add(bytes);
     }
 
     /// Releases one item of `bytes` bytes that was charged to `sender`.
-    pub fn give_back(&mut self, sender: &K, bytes: usize) {
-        self.held.remove(bytes);
+    pub fn release(&mut self, sender: &K, bytes: usize) {
+        self.used.remove(bytes);
         let own = self
-            .each
+            .by_sender
             .get_mut(sender)
             .expect("a sender that releases capacity has acquired some");
         own.remove(bytes);
         if own.items == 0 {
-            self.each.remove(sender);
+            self.by_sender.remove(sender);
         }
     }
 
     /// Returns the total usage of all senders.
     #[must_use]
-    pub const fn held(&self) -> Room {
-        self.held
+    pub const fn used(&self) -> Room {
+        self.used
     }
 }
 
@@ -108,10 +108,10 @@ struct Lane<T> {
 /// A bounded queue with one sub-queue per sender, served by deficit round robin.
 #[derive(Debug)]
 pub struct FairQueue<K, T> {
-    shares: Shares<K>,
-    lanes: HashMap<K, Lane<T>>,
+    quotas: Shares<K>,
+    sub_queues: HashMap<K, Lane<T>>,
     /// The senders that have queued items, in the order in which they are served.
-    turns: VecDeque<K>,
+    schedule: VecDeque<K>,
 }
 
 impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
@@ -119,9 +119,9 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
     #[must_use]
     pub fn new(limit: Room) -> Self {
         Self {
-            shares: Shares::new(limit),
-            lanes: HashMap::new(),
-            turns: VecDeque::new(),
+            quotas: Shares::new(limit),
+            sub_queues: HashMap::new(),
+            schedule: VecDeque::new(),
         }
     }
 
@@ -130,12 +130,12 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
     /// # Errors
     /// Returns the item if it exceeds the sender's quota.
     pub fn push(&mut self, sender: K, item: T, bytes: usize) -> Result<(), T> {
-        if !self.shares.has_room(&sender, bytes) {
+        if !self.quotas.has_room(&sender, bytes) {
             return Err(item);
         }
-        self.shares.take(sender, bytes);
-        let turns = &mut self.turns;
-        let lane = self.lanes.entry(sender).or_insert_with(|| {
+        self.quotas.acquire(sender, bytes);
+        let turns = &mut self.schedule;
+        let lane = self.sub_queues.entry(sender).or_insert_with(|| {
             turns.push_back(sender);
             Lane {
                 waiting: VecDeque::new(),
@@ -151,9 +151,9 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
         const NOT_EMPTY: &str = "a sub-queue exists only while it is not empty";
         loop {
             // This is the only place that may report an empty queue. A failed lookup below is a broken invariant.
-            let sender = *self.turns.front()?;
+            let sender = *self.schedule.front()?;
             let lane = self
-                .lanes
+                .sub_queues
                 .get_mut(&sender)
                 .expect("every scheduled sender has a sub-queue");
             let bytes = lane.waiting.front().map(|(_, bytes)| *bytes).expect(NOT_EMPTY);
@@ -161,15 +161,15 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
             if let Some(left) = lane.credit.checked_sub(cost) {
                 lane.credit = left;
                 let item = lane.waiting.pop_front().expect(NOT_EMPTY);
-                self.shares.give_back(&sender, bytes);
+                self.quotas.release(&sender, bytes);
                 if lane.waiting.is_empty() {
-                    self.lanes.remove(&sender);
-                    self.turns.pop_front();
+                    self.sub_queues.remove(&sender);
+                    self.schedule.pop_front();
                 }
                 return Some(item);
             }
             lane.credit = lane.credit.saturating_add(QUANTUM);
-            self.turns.rotate_left(1);
+            self.schedule.rotate_left(1);
         }
     }
 
@@ -177,20 +177,20 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
     /// queued as `sender` does.
     #[must_use]
     pub fn ahead(&self, sender: &K) -> usize {
-        let own = self.lanes.get(sender).map_or(0, |lane| lane.waiting.len());
-        own.saturating_mul(self.lanes.len()).min(self.shares.held.items)
+        let own = self.sub_queues.get(sender).map_or(0, |lane| lane.waiting.len());
+        own.saturating_mul(self.sub_queues.len()).min(self.quotas.used.items)
     }
 
     /// Removes all items.
     pub fn clear(&mut self) {
-        let limit = self.shares.limit;
+        let limit = self.quotas.limit;
         *self = Self::new(limit);
     }
 
     /// Returns the number of items and bytes in the queue.
     #[must_use]
     pub const fn held(&self) -> Room {
-        self.shares.held()
+        self.quotas.used()
     }
 }
 
@@ -271,7 +271,7 @@ mod tests {
     fn a_broken_queue_stops_the_node_and_does_not_look_empty() {
         let mut queue = FairQueue::new(LIMIT);
         flood(&mut queue, 1);
-        queue.lanes.clear();
+        queue.sub_queues.clear();
         queue.pop();
     }
 
@@ -279,8 +279,8 @@ mod tests {
     #[should_panic = "a sender that releases capacity has acquired some"]
     fn who_holds_nothing_gives_nothing_back() {
         let mut shares = Shares::new(LIMIT);
-        shares.take(1, 100);
-        shares.give_back(&2, 100);
+        shares.acquire(1, 100);
+        shares.release(&2, 100);
     }
 
     proptest! {

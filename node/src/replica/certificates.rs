@@ -22,7 +22,7 @@ use quipu_ledger::quorum::QuorumFault;
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::vote::SignatureEntry;
 
-use super::{Action, Moment, Replica, frame};
+use super::{Action, Moment, Replica, send_control_frame};
 use crate::evidence::fork::Contradiction;
 use crate::limits::{CERTIFY_AGAIN_MS, CERTIFY_INTERVAL_MS};
 use crate::protocol::block::ChainBlock;
@@ -39,7 +39,7 @@ pub(super) struct Certifying {
     /// The highest certified height among the certificates carried in blocks of the local chain.
     carried: Height,
     /// The block that the engine wants signed, and the write that must be durable before the signature is sent.
-    wanted: Option<(Arc<ChainTip>, Option<PersistSeq>)>,
+    to_sign: Option<(Arc<ChainTip>, Option<PersistSeq>)>,
     /// On the leader: its own signatures, and the write that must be durable before they count.
     own: Option<(PersistSeq, Vec<Signed>)>,
     /// Writes up to this one are durable.
@@ -47,9 +47,9 @@ pub(super) struct Certifying {
     /// On the leader: each voter's latest signature and its block, keyed by `(slot, outgoing)`.
     signatures: BTreeMap<(Slot, bool), (BlockId, Signature)>,
     /// On the leader: when it last requested signatures.
-    asked_at: Tick,
+    requested_at: Tick,
     /// Whether the last request has not produced a certificate yet.
-    under_way: bool,
+    is_collecting: bool,
 }
 
 impl Certifying {
@@ -59,12 +59,12 @@ impl Certifying {
             newest,
             header: None,
             carried: Height::ZERO,
-            wanted: None,
+            to_sign: None,
             own: None,
             durable: None,
             signatures: BTreeMap::new(),
-            asked_at: Tick(0),
-            under_way: false,
+            requested_at: Tick(0),
+            is_collecting: false,
         }
     }
 
@@ -73,12 +73,12 @@ impl Certifying {
         self.newest.as_ref().map_or(Height::ZERO, |newest| newest.height)
     }
 
-    pub(super) fn persisted(&mut self, seq: PersistSeq) {
+    pub(super) fn on_persisted(&mut self, seq: PersistSeq) {
         self.durable = self.durable.max(Some(seq));
     }
 
     /// Handles a log truncation. A removed block may have carried the newest certificate, so it must be carried again.
-    pub(super) fn truncated(&mut self) {
+    pub(super) fn on_truncate(&mut self) {
         self.carried = Height::ZERO;
     }
 
@@ -86,7 +86,7 @@ impl Certifying {
     pub(super) fn begin_term(&mut self) {
         self.signatures.clear();
         self.own = None;
-        self.under_way = false;
+        self.is_collecting = false;
     }
 }
 
@@ -94,27 +94,27 @@ impl Replica {
     /// Returns the height of this node's newest certificate.
     #[must_use]
     pub fn certified(&self) -> Height {
-        self.certifying.height()
+        self.certificates.height()
     }
 
     /// Schedules a block that the engine wants signed. [`Self::sign`] creates the signature.
-    pub(super) fn sign_later(&mut self, block: BlockId, after: Option<PersistSeq>) {
+    pub(super) fn schedule_signature(&mut self, block: BlockId, after: Option<PersistSeq>) {
         let appended = self.engine.block(block.height).and_then(ChainBlock::tip);
         let tip = appended.unwrap_or(self.chain.tip());
         // After a restart, a block that is only in the store is not signed. The other voters sign it.
         if tip.id() == block && tip.membership().parameters.certificates {
-            self.certifying.wanted = Some((Arc::clone(tip), after));
+            self.certificates.to_sign = Some((Arc::clone(tip), after));
         }
     }
 
     pub(super) const fn newest_certificate(&self) -> Option<&Certificate> {
-        self.certifying.newest.as_ref()
+        self.certificates.newest.as_ref()
     }
 
     /// Creates the commit signature that the engine requested, if any. Call it after starting the actions from
     /// [`Self::advance`], so that signing overlaps with the fsync and delays nothing.
     pub fn sign(&mut self, out: &mut Vec<Action>) {
-        let Some((tip, after)) = self.certifying.wanted.take() else {
+        let Some((tip, after)) = self.certificates.to_sign.take() else {
             return;
         };
         let digest = Signed::statement(&tip).digest();
@@ -124,7 +124,7 @@ impl Replica {
                 tip: Arc::clone(&tip),
                 entry,
             };
-            self.certifying.own = Some((after.unwrap_or(PersistSeq(0)), entries.map(signed).collect()));
+            self.certificates.own = Some((after.unwrap_or(PersistSeq(0)), entries.map(signed).collect()));
         } else if let Some((leader, session)) = self.leader_session() {
             out.extend(entries.map(|entry| {
                 let signed = PeerFrame::Signed {
@@ -145,16 +145,16 @@ impl Replica {
 
     /// On the leader: counts its own signatures once the signed block is locally durable.
     pub(super) fn count_own_signature(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
-        let durable = self.certifying.durable.unwrap_or(PersistSeq(0));
-        if let Some((_, own)) = self.certifying.own.take_if(|(after, _)| *after <= durable) {
+        let durable = self.certificates.durable.unwrap_or(PersistSeq(0));
+        if let Some((_, own)) = self.certificates.own.take_if(|(after, _)| *after <= durable) {
             own.into_iter()
-                .for_each(|signed| self.signature_received(moment, signed, out));
+                .for_each(|signed| self.on_commit_signature(moment, signed, out));
         }
     }
 
     /// On the leader: records a voter's verified signature, and creates a certificate once a quorum has signed the
     /// block.
-    pub(super) fn signature_received(&mut self, moment: &mut Moment<'_>, signed: Signed, out: &mut Vec<Action>) {
+    pub(super) fn on_commit_signature(&mut self, moment: &mut Moment<'_>, signed: Signed, out: &mut Vec<Action>) {
         let Signed { tip, entry } = signed;
         let block = tip.id();
         // A signature for a block of another term is stale. Every block of the current term was proposed by this
@@ -162,7 +162,7 @@ impl Replica {
         if self.role != Role::Leader || block.term != self.chain.tip().id().term || block.height <= self.certified() {
             return;
         }
-        let signatures = &mut self.certifying.signatures;
+        let signatures = &mut self.certificates.signatures;
         signatures.insert((entry.slot, entry.outgoing), (block, entry.signature));
         let of_block = signatures.iter().filter(|(_, (of, _))| *of == block);
         let entry = |((slot, outgoing), (_, signature)): (&(Slot, bool), &(BlockId, Signature))| SignatureEntry {
@@ -171,44 +171,44 @@ impl Replica {
             signature: *signature,
         };
         let certificate = Signed::statement(&tip).certified_by(of_block.map(entry).collect());
-        match certificate::judge_unless(&certificate, tip.header(), &tip.membership().electorate(), true) {
-            Ok(()) => self.certificate_stands(moment, &certificate, out),
+        match certificate::verify_with_voter_set(&certificate, tip.header(), &tip.membership().electorate(), true) {
+            Ok(()) => self.on_certificate_formed(moment, &certificate, out),
             Err(CertificateFault::Quorum(QuorumFault::NoMajority { .. })) => {}
             Err(fault) => tracing::error!(%block, %fault, "verified signatures do not form a valid certificate"),
         }
     }
 
-    fn certificate_stands(&mut self, moment: &mut Moment<'_>, certificate: &Certificate, out: &mut Vec<Action>) {
+    fn on_certificate_formed(&mut self, moment: &mut Moment<'_>, certificate: &Certificate, out: &mut Vec<Action>) {
         let height = certificate.height;
-        self.certifying.under_way = false;
-        self.take_certificate(certificate, out);
+        self.certificates.is_collecting = false;
+        self.store_certificate(certificate, out);
         for (peer, session) in &self.sessions {
-            self.tell_certificate(*peer, *session, out);
+            self.send_certificate(*peer, *session, out);
         }
-        self.feed(moment, Input::Certified { height }, out);
+        self.step_engine(moment, Input::Certified { height }, out);
     }
 
     /// Sends a peer the newest certificate. The peer may have missed it, or may have lacked its block at the time.
-    pub(super) fn tell_certificate(&self, to: Slot, session: SessionId, out: &mut Vec<Action>) {
-        if let Some(newest) = self.certifying.newest.clone() {
+    pub(super) fn send_certificate(&self, to: Slot, session: SessionId, out: &mut Vec<Action>) {
+        if let Some(newest) = self.certificates.newest.clone() {
             let certified = PeerFrame::Certified {
                 certificate: Box::new(newest),
-                header: self.certifying.header.clone().map(Box::new),
+                header: self.certificates.header.clone().map(Box::new),
             };
-            out.push(frame(to, session, &certified));
+            out.push(send_control_frame(to, session, &certified));
         }
     }
 
     /// Handles a valid certificate from a peer. It is for a block of the local chain, or for one that this node
     /// rejected.
-    pub(super) fn certified_elsewhere(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
-        if !self.certified_refused(certificate, out) {
-            self.take_certificate(certificate, out);
+    pub(super) fn on_peer_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
+        if !self.halt_if_diverged(certificate, out) {
+            self.store_certificate(certificate, out);
         }
     }
 
     /// Stores a valid certificate if it is the newest so far and its block is in the local chain.
-    pub(super) fn take_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
+    pub(super) fn store_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
         let (height, hash) = (certificate.height, certificate.hash);
         let block = BlockId {
             height,
@@ -216,17 +216,17 @@ impl Replica {
             hash,
         };
         // A certificate for a block that has not arrived yet can be ignored, because peers resend it.
-        if height > self.certified() && height <= self.chain.tip().id().height && self.has(block) {
+        if height > self.certified() && height <= self.chain.tip().id().height && self.has_block(block) {
             let own = self.engine.block(height).filter(|own| own.id() == block);
-            self.certifying.header = own.and_then(|own| SignedHeader::of(own.block()));
-            self.certifying.newest = Some(certificate.clone());
+            self.certificates.header = own.and_then(|own| SignedHeader::of(own.block()));
+            self.certificates.newest = Some(certificate.clone());
             out.push(Action::Certify(certificate.clone()));
         }
     }
 
     /// Handles a certificate that conflicts with a block in the store, and halts the node if that block is committed.
     /// An uncommitted block may be replaced, and the engine may already have replaced it before the store was updated.
-    pub(super) fn contradicted(&self, found: Box<Contradiction>, out: &mut Vec<Action>) {
+    pub(super) fn on_certified_fork(&self, found: Box<Contradiction>, out: &mut Vec<Action>) {
         let height = found.held.height;
         let replaced = self
             .engine
@@ -238,42 +238,44 @@ impl Replica {
     }
 
     /// Handles the last certificate in newly appended blocks. It was verified together with its block.
-    pub(super) fn certificate_carried(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
-        self.certifying.carried = certificate.height.max(self.certifying.carried);
-        self.take_certificate(certificate, out);
+    pub(super) fn on_carried_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
+        self.certificates.carried = certificate.height.max(self.certificates.carried);
+        self.store_certificate(certificate, out);
     }
 
     /// Returns the certificate for the next block: the newest one, unless a block already carries it.
     pub(super) fn certificate_to_carry(&self) -> Option<Certificate> {
-        let newest = self.certifying.newest.as_ref();
-        newest.filter(|newest| newest.height > self.certifying.carried).cloned()
+        let newest = self.certificates.newest.as_ref();
+        newest
+            .filter(|newest| newest.height > self.certificates.carried)
+            .cloned()
     }
 
     /// On the leader: requests signatures for the block being proposed, if a request is due. This way an isolated block
     /// is certified as soon as it is committed.
-    pub(super) fn certify_next(&mut self, now: Tick) {
-        let certifying = &mut self.certifying;
-        let patience = if certifying.under_way {
+    pub(super) fn request_signatures_if_due(&mut self, now: Tick) {
+        let certifying = &mut self.certificates;
+        let patience = if certifying.is_collecting {
             self.timing.scaled(CERTIFY_AGAIN_MS)
         } else {
             CERTIFY_INTERVAL_MS
         };
-        let asked = certifying.asked_at != Tick(0);
+        let asked = certifying.requested_at != Tick(0);
         if !self.chain.tip().membership().parameters.certificates
-            || (asked && now.since(certifying.asked_at) < patience)
+            || (asked && now.since(certifying.requested_at) < patience)
         {
             return;
         }
-        certifying.asked_at = now;
-        certifying.under_way = true;
-        self.own_inputs.push_back(Input::Certify);
+        certifying.requested_at = now;
+        certifying.is_collecting = true;
+        self.engine_inputs.push_back(Input::Certify);
     }
 
     /// On an idle leader: requests signatures for the tip, if it is not certified yet.
-    pub(super) fn certify_last(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    pub(super) fn certify_tip(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         if self.role == Role::Leader && self.chain.tip().id().height > self.certified() {
-            self.certify_next(moment.now);
-            self.drain(moment, out);
+            self.request_signatures_if_due(moment.now);
+            self.drain_engine_inputs(moment, out);
         }
     }
 }

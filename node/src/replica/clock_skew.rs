@@ -44,25 +44,25 @@ impl Clocks {
     /// Records a reading of the local clocks. Call it at the start of every step.
     pub(super) fn observe(&mut self, now: Tick, wall: TimeMs, chain: TimeMs) {
         (self.wall, self.chain) = (offset(wall, now), offset(chain, now));
-        let has_jumped = self.steady.is_some_and(|steady| differ(steady, self.wall));
+        let has_jumped = self.steady.is_some_and(|steady| are_far_apart(steady, self.wall));
         // A jump to a peer's time is a correction. Peers do not report their own recent jumps.
-        let is_confirmed = || self.peers.values().any(|peer| !differ(*peer, self.wall));
+        let is_confirmed = || self.peers.values().any(|peer| !are_far_apart(*peer, self.wall));
         if !has_jumped || is_confirmed() || now.since(*self.jumped_at.get_or_insert(now)) >= JUMP_HOLD_MS {
             (self.steady, self.jumped_at) = (Some(self.wall), None);
         }
     }
 
     /// Records the time that another voter reported.
-    pub(super) fn heard(&mut self, peer: Slot, theirs: TimeMs, now: Tick) {
+    pub(super) fn record_peer(&mut self, peer: Slot, theirs: TimeMs, now: Tick) {
         let theirs = offset(theirs, now);
         self.peers.insert(peer, theirs);
-        if !differ(theirs, self.own()) {
+        if !are_far_apart(theirs, self.own()) {
             self.agreed.insert(peer, theirs.min(self.own()));
         }
     }
 
     /// Forgets a peer that is unreachable or has no vote.
-    pub(super) fn lost(&mut self, peer: Slot) {
+    pub(super) fn remove_peer(&mut self, peer: Slot) {
         self.peers.remove(&peer);
         self.agreed.remove(&peer);
     }
@@ -70,7 +70,7 @@ impl Clocks {
     /// The best estimate of the true time: the local clock, or the voters' median if the local clock is wrong.
     pub(super) fn estimate(&self, now: Tick) -> TimeMs {
         let (own, median) = (self.own(), self.median(self.own()));
-        time(if differ(own, median) { median } else { own }, now)
+        time(if are_far_apart(own, median) { median } else { own }, now)
     }
 
     /// The time for a new block: the estimate, but never later than the wall clock.
@@ -86,14 +86,14 @@ impl Clocks {
 
     /// Whether this node may campaign in a cluster of `voters` voters. Its clock must be right, and enough voters to
     /// elect it must have reported theirs, because a node that has just started and has no reports may be far off.
-    pub(super) fn may_lead(&self, voters: usize) -> bool {
+    pub(super) fn can_lead(&self, voters: usize) -> bool {
         let others = quorum::majority(voters).saturating_sub(1);
         self.peers.len() >= others && !self.status().wrong
     }
 
     /// Whether a leader should try to transfer leadership now, because its clock stays wrong. Call it at every tick.
-    pub(super) fn hand_over_is_due(&mut self, now: Tick) -> bool {
-        let is_wrong = differ(self.own(), self.median(self.own()));
+    pub(super) fn is_transfer_due(&mut self, now: Tick) -> bool {
+        let is_wrong = are_far_apart(self.own(), self.median(self.own()));
         self.wrong_since = is_wrong.then(|| self.wrong_since.unwrap_or(now));
         let is_due = |since: &mut Tick| now.since(*since) >= HANDOVER_AFTER_MS;
         self.wrong_since.take_if(is_due).is_some()
@@ -104,7 +104,7 @@ impl Clocks {
         let median = self.median(self.wall);
         ClockStatus {
             ahead_ms: self.wall.saturating_sub(median),
-            wrong: differ(self.wall, median),
+            wrong: are_far_apart(self.wall, median),
         }
     }
 
@@ -131,7 +131,7 @@ impl Clocks {
     }
 }
 
-fn differ(one: i64, other: i64) -> bool {
+fn are_far_apart(one: i64, other: i64) -> bool {
     one.saturating_sub(other).saturating_abs() > MAX_CLOCK_DEVIATION_MS
 }
 
@@ -158,7 +158,7 @@ mod tests {
         let mut clocks = Clocks::default();
         clocks.observe(Tick(0), TimeMs(START), TimeMs(START));
         for (slot, ahead) in (2..).zip(peers_ahead) {
-            clocks.heard(Slot(slot), TimeMs(START + ahead), Tick(0));
+            clocks.record_peer(Slot(slot), TimeMs(START + ahead), Tick(0));
         }
         clocks
     }
@@ -178,19 +178,19 @@ mod tests {
         assert_eq!((behind.status().ahead_ms, behind.status().wrong), (-2_501, true));
         assert_eq!(behind.estimate(Tick(0)), TimeMs(START + 2_501));
         assert_eq!(behind.for_block(Tick(0)), TimeMs(START));
-        behind.lost(Slot(2));
-        behind.lost(Slot(3));
+        behind.remove_peer(Slot(2));
+        behind.remove_peer(Slot(3));
         assert!(!behind.status().wrong);
     }
 
     /// Regression: a node whose clock was 16 s ahead was elected before it had compared clocks.
     #[test]
     fn a_node_campaigns_only_after_it_has_heard_a_majority() {
-        assert!(clocks(&[]).may_lead(1) && !clocks(&[]).may_lead(2) && !clocks(&[]).may_lead(3));
+        assert!(clocks(&[]).can_lead(1) && !clocks(&[]).can_lead(2) && !clocks(&[]).can_lead(3));
         let mut clocks = clocks(&[0]);
-        assert!(clocks.may_lead(3) && !clocks.may_lead(4));
+        assert!(clocks.can_lead(3) && !clocks.can_lead(4));
         clocks.observe(Tick(0), TimeMs(START + 16_000), TimeMs(START));
-        assert!(!clocks.may_lead(3));
+        assert!(!clocks.can_lead(3));
     }
 
     #[test]
@@ -209,7 +209,7 @@ mod tests {
         let mut handovers = Vec::new();
         for now in (0..16_000).step_by(1_000) {
             assert_eq!(block_at(&mut clocks, now, DAY), now);
-            handovers.extend(clocks.hand_over_is_due(Tick(now)).then_some(now));
+            handovers.extend(clocks.is_transfer_due(Tick(now)).then_some(now));
         }
         assert_eq!(handovers, [12_000, 15_000]);
     }
@@ -217,7 +217,7 @@ mod tests {
     #[test]
     fn a_peer_that_is_behind_the_chain_does_not_outvote_a_right_clock() {
         let mut clocks = clocks(&[]);
-        clocks.heard(Slot(2), TimeMs(START - DAY), Tick(0));
+        clocks.record_peer(Slot(2), TimeMs(START - DAY), Tick(0));
         assert!(!clocks.status().wrong);
         assert_eq!(block_at(&mut clocks, 1_000, 0), 1_000);
     }
@@ -234,7 +234,7 @@ mod tests {
         fn no_reported_time_moves_a_block_past_the_own_clock(reported: Vec<u64>, wall in 0..1_u64 << 60) {
             let mut clocks = clocks(&[]);
             for (slot, time) in (2..).zip(reported) {
-                clocks.heard(Slot(slot), TimeMs(time), Tick(0));
+                clocks.record_peer(Slot(slot), TimeMs(time), Tick(0));
             }
             clocks.observe(Tick(5), TimeMs(wall), TimeMs(START));
             assert!(clocks.for_block(Tick(5)) <= TimeMs(wall));

@@ -8,49 +8,54 @@ use quipu_consensus::message::Report;
 
 use super::{Action, ExecutedBlock, Moment, Replica};
 use crate::limits::EXECUTION_QUEUE_BLOCKS;
-use crate::protocol::block::configuration;
+use crate::protocol::block::to_configuration;
 
 impl Replica {
     /// Dispatches the blocks that are committed and locally durable, up to [`EXECUTION_QUEUE_BLOCKS`] ahead of
     /// execution.
     pub(super) fn dispatch_execution(&mut self, out: &mut Vec<Action>) {
         let durable = self.engine.status().durable.height;
-        let queue_end = self.agreement.executed().plus(EXECUTION_QUEUE_BLOCKS);
+        let queue_end = self.execution_quorum.executed_height().plus(EXECUTION_QUEUE_BLOCKS);
         let end = self.committed.height.min(durable).min(queue_end);
-        while self.executing < end {
-            self.executing = self.executing.next();
-            let block = self.engine.block(self.executing).map(|block| block.block().clone());
+        while self.dispatched < end {
+            self.dispatched = self.dispatched.next();
+            let block = self.engine.block(self.dispatched).map(|block| block.block().clone());
             out.push(Action::Execute {
-                height: self.executing,
+                height: self.dispatched,
                 block,
             });
         }
     }
 
-    pub(super) fn executed_block(&mut self, moment: &mut Moment<'_>, block: &ExecutedBlock, out: &mut Vec<Action>) {
+    pub(super) fn on_block_executed(&mut self, moment: &mut Moment<'_>, block: &ExecutedBlock, out: &mut Vec<Action>) {
         let height = block.id.height;
-        assert_eq!(height, self.agreement.executed().next(), "blocks are executed in order");
+        assert_eq!(
+            height,
+            self.execution_quorum.executed_height().next(),
+            "blocks are executed in order"
+        );
         assert!(height <= self.committed.height, "only committed blocks are executed");
-        self.agreement.executed_here(block.executed);
+        self.execution_quorum.record_local_result(block.executed);
         self.executed_time = block.time;
         if let Some(committed) = self.engine.block(self.committed.height) {
-            self.agreement.forget_below(committed.block().header().executed.height);
+            self.execution_quorum
+                .discard_below(committed.block().header().executed.height);
         }
-        self.leading.executed(&block.results);
+        self.proposer.executed(&block.results);
         let report = Report {
             height,
             digest: block.executed.hash(),
         };
-        self.feed(moment, Input::Executed { report }, out);
-        self.answer_executed(block, out);
-        self.reads_executed(height, out);
-        self.retry_held(moment, out);
+        self.step_engine(moment, Input::Executed { report }, out);
+        self.respond_to_executed(block, out);
+        self.release_reads(height, out);
+        self.retry_deferred(moment, out);
         if self.role == Role::Leader
             && self
-                .agreement
-                .in_minority(&configuration(self.chain.tip().membership()).voters)
+                .execution_quorum
+                .is_in_minority(&to_configuration(self.chain.tip().membership()).voters)
         {
-            self.hand_over(moment, out);
+            self.transfer_leadership(moment, out);
         }
     }
 }

@@ -37,17 +37,17 @@ impl Agreement {
     }
 
     /// Returns this node's execution commitment at `height`, if it has been computed and is still retained.
-    pub(super) fn at(&self, height: Height) -> Option<&Executed> {
+    pub(super) fn commitment_at(&self, height: Height) -> Option<&Executed> {
         self.own.get(&height)
     }
 
     /// Returns the last height that this node has executed.
-    pub(super) fn executed(&self) -> Height {
+    pub(super) fn executed_height(&self) -> Height {
         self.own.keys().next_back().copied().unwrap_or_default()
     }
 
     /// Records the result of the next locally executed block, and compares the reports that were waiting for it.
-    pub(super) fn executed_here(&mut self, executed: Executed) {
+    pub(super) fn record_local_result(&mut self, executed: Executed) {
         self.own.insert(executed.height, executed);
         let is_due = |report: &Report| report.height <= executed.height;
         let due: Vec<(Slot, Report, Report)> = self
@@ -58,22 +58,22 @@ impl Agreement {
             .collect();
         for (slot, oldest, newest) in due {
             self.ahead.remove(&slot);
-            self.reported(slot, oldest);
+            self.record_report(slot, oldest);
             if newest != oldest {
-                self.reported(slot, newest);
+                self.record_report(slot, newest);
             }
         }
     }
 
     /// Discards the execution commitments below `height`, because no later block can contain them.
-    pub(super) fn forget_below(&mut self, height: Height) {
-        let keep = height.min(self.executed());
+    pub(super) fn discard_below(&mut self, height: Height) {
+        let keep = height.min(self.executed_height());
         self.own = self.own.split_off(&keep);
     }
 
     /// Records a peer's report of its execution result.
-    pub(super) fn reported(&mut self, slot: Slot, report: Report) {
-        if report.height > self.executed() {
+    pub(super) fn record_report(&mut self, slot: Slot, report: Report) {
+        if report.height > self.executed_height() {
             let (_, newest) = self.ahead.entry(slot).or_insert((report, report));
             *newest = report;
             return;
@@ -92,16 +92,16 @@ impl Agreement {
     }
 
     /// Returns the highest execution commitment on which this node and a majority of each voter set agree.
-    pub(super) fn named(&self, me: Slot, configuration: &Configuration) -> Option<&Executed> {
-        let own = self.executed();
-        let mut height = self.majority(me, own, &configuration.voters);
+    pub(super) fn quorum_commitment(&self, me: Slot, configuration: &Configuration) -> Option<&Executed> {
+        let own = self.executed_height();
+        let mut height = self.majority_height(me, own, &configuration.voters);
         if !configuration.outgoing.is_empty() {
-            height = height.min(self.majority(me, own, &configuration.outgoing));
+            height = height.min(self.majority_height(me, own, &configuration.outgoing));
         }
         self.own.get(&height)
     }
 
-    fn majority(&self, me: Slot, own: Height, voters: &BTreeSet<Slot>) -> Height {
+    fn majority_height(&self, me: Slot, own: Height, voters: &BTreeSet<Slot>) -> Height {
         let mut heights: Vec<Height> = voters
             .iter()
             .map(|slot| {
@@ -118,7 +118,7 @@ impl Agreement {
     }
 
     /// Returns whether a majority of the voters computed different results than this node. If so, it must not lead.
-    pub(super) fn in_minority(&self, voters: &BTreeSet<Slot>) -> bool {
+    pub(super) fn is_in_minority(&self, voters: &BTreeSet<Slot>) -> bool {
         self.differing.intersection(voters).count() > voters.len() / 2
     }
 }
@@ -153,48 +153,66 @@ mod tests {
 
     fn executed_to(height: u64) -> Agreement {
         let mut agreement = Agreement::new(BTreeMap::from([(Height(0), quadruple(0, 0))]));
-        (1..=height).for_each(|height| agreement.executed_here(quadruple(height, 0)));
+        (1..=height).for_each(|height| agreement.record_local_result(quadruple(height, 0)));
         agreement
     }
 
     #[test]
     fn a_height_is_named_only_when_a_majority_with_the_leader_agrees() {
         let mut agreement = executed_to(5);
-        assert_eq!(agreement.named(Slot(1), &three_voters()).unwrap().height, Height(0));
-        agreement.reported(Slot(2), report(4, 0));
-        assert_eq!(agreement.named(Slot(1), &three_voters()).unwrap().height, Height(4));
-        agreement.reported(Slot(3), report(9, 0));
-        assert_eq!(agreement.named(Slot(1), &three_voters()).unwrap().height, Height(4));
+        assert_eq!(
+            agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height,
+            Height(0)
+        );
+        agreement.record_report(Slot(2), report(4, 0));
+        assert_eq!(
+            agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height,
+            Height(4)
+        );
+        agreement.record_report(Slot(3), report(9, 0));
+        assert_eq!(
+            agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height,
+            Height(4)
+        );
     }
 
     #[test]
     fn a_report_from_ahead_counts_once_this_node_has_caught_up() {
         let mut agreement = executed_to(2);
-        agreement.reported(Slot(2), report(4, 0));
-        agreement.executed_here(quadruple(3, 0));
-        assert_eq!(agreement.named(Slot(1), &three_voters()).unwrap().height, Height(0));
-        agreement.executed_here(quadruple(4, 0));
-        assert_eq!(agreement.named(Slot(1), &three_voters()).unwrap().height, Height(4));
+        agreement.record_report(Slot(2), report(4, 0));
+        agreement.record_local_result(quadruple(3, 0));
+        assert_eq!(
+            agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height,
+            Height(0)
+        );
+        agreement.record_local_result(quadruple(4, 0));
+        assert_eq!(
+            agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height,
+            Height(4)
+        );
     }
 
     #[test]
     fn a_peer_that_stays_ahead_is_counted_as_this_node_follows() {
         let mut agreement = executed_to(2);
         for height in 3..20 {
-            agreement.reported(Slot(2), report(height + 2, 0));
-            agreement.executed_here(quadruple(height, 0));
+            agreement.record_report(Slot(2), report(height + 2, 0));
+            agreement.record_local_result(quadruple(height, 0));
         }
-        let named = agreement.named(Slot(1), &three_voters()).unwrap().height;
+        let named = agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height;
         assert!(named >= Height(15), "only {named} is named");
     }
 
     #[test]
     fn another_quadruple_never_counts_and_two_of_three_make_a_minority_of_the_leader() {
         let mut agreement = executed_to(3);
-        agreement.reported(Slot(2), report(3, 7));
-        assert_eq!(agreement.named(Slot(1), &three_voters()).unwrap().height, Height(0));
-        assert!(!agreement.in_minority(&three_voters().voters));
-        agreement.reported(Slot(3), report(2, 7));
-        assert!(agreement.in_minority(&three_voters().voters));
+        agreement.record_report(Slot(2), report(3, 7));
+        assert_eq!(
+            agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height,
+            Height(0)
+        );
+        assert!(!agreement.is_in_minority(&three_voters().voters));
+        agreement.record_report(Slot(3), report(2, 7));
+        assert!(agreement.is_in_minority(&three_voters().voters));
     }
 }

@@ -16,8 +16,8 @@ use quipu_ledger::block::Executed;
 use quipu_ledger::evidence::SignedHeader;
 
 use super::{Action, Moment, Replica};
-use crate::limits::HELD_BYTES;
-use crate::protocol::block::{ChainBlock, clip, take_blocks, with_blocks};
+use crate::limits::MAX_DEFERRED_BYTES;
+use crate::protocol::block::{ChainBlock, clamp_commit, take_blocks, with_blocks};
 
 /// The appends from one session that wait for local execution, in arrival order.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl Held {
 
     /// Returns the last block passed to the engine, if appends from this session and `term` are deferred behind it.
     /// Appends from another term do not count: a leader that was deposed and re-elected may have truncated that block.
-    fn waits_at(&self, from: Slot, session: SessionId, term: Term) -> Option<BlockId> {
+    fn blocked_at(&self, from: Slot, session: SessionId, term: Term) -> Option<BlockId> {
         let sent = |first: &&Append<ChainBlock>| self.from == Some((from, session)) && first.term == term;
         self.queue.front().filter(sent).map(|first| first.previous)
     }
@@ -51,8 +51,8 @@ impl Held {
             self.clear();
             self.from = Some((from, session));
         }
-        let bytes = size(&append);
-        if self.bytes.saturating_add(bytes) <= HELD_BYTES {
+        let bytes = append_bytes(&append);
+        if self.bytes.saturating_add(bytes) <= MAX_DEFERRED_BYTES {
             self.bytes = self.bytes.saturating_add(bytes);
             self.queue.push_back(append);
         }
@@ -61,17 +61,17 @@ impl Held {
     fn pop(&mut self) -> Option<(Slot, SessionId, Append<ChainBlock>)> {
         let (from, session) = self.from?;
         let append = self.queue.pop_front()?;
-        self.bytes = self.bytes.saturating_sub(size(&append));
+        self.bytes = self.bytes.saturating_sub(append_bytes(&append));
         Some((from, session, append))
     }
 
-    fn put_back(&mut self, append: Append<ChainBlock>) {
-        self.bytes = self.bytes.saturating_add(size(&append));
+    fn push_front(&mut self, append: Append<ChainBlock>) {
+        self.bytes = self.bytes.saturating_add(append_bytes(&append));
         self.queue.push_front(append);
     }
 }
 
-fn size(append: &Append<ChainBlock>) -> u64 {
+fn append_bytes(append: &Append<ChainBlock>) -> u64 {
     append.blocks.iter().map(ChainBlock::size).sum()
 }
 
@@ -79,15 +79,15 @@ fn size(append: &Append<ChainBlock>) -> u64 {
 enum Verdict {
     Pass,
     /// This node has not yet executed the height that the block's execution commitment refers to.
-    Wait,
+    Defer,
     /// The block's time is too far in the future. It is dropped, and the leader resends it.
-    Early,
+    TooFarAhead,
     /// The block's execution commitment differs from the one this node computed.
-    Differs,
+    Mismatch,
 }
 
 impl Replica {
-    pub(super) fn append_received(
+    pub(super) fn on_append(
         &mut self,
         moment: &mut Moment<'_>,
         from: Slot,
@@ -96,26 +96,26 @@ impl Replica {
         out: &mut Vec<Action>,
     ) {
         if append.blocks.is_empty() {
-            append = self.meet(append, out);
+            append = self.resolve_match_point(append, out);
         }
         // This append extends the deferred ones, so the engine sees only a heartbeat at the point where they wait.
-        if let Some(waits_at) = self.held.waits_at(from, session, append.term) {
-            let contact = contact(&append, waits_at);
+        if let Some(waits_at) = self.deferred.blocked_at(from, session, append.term) {
+            let contact = to_heartbeat(&append, waits_at);
             if !append.blocks.is_empty() {
-                self.held.push(from, session, append);
+                self.deferred.push(from, session, append);
             }
-            self.receive(moment, from, session, contact, out);
+            self.pass_append_to_engine(moment, from, session, contact, out);
             return;
         }
         if let Some(rest) = self.pass_prefix(moment, from, session, append, out) {
-            self.held.push(from, session, rest);
+            self.deferred.push(from, session, rest);
         }
     }
 
     /// Handles an append that has no blocks, or none that the validator could validate. The validator may have evicted
     /// the block at which the two chains match, so it is sent that tip to validate the leader's next append. Every
     /// leader has all committed blocks, so a match point below the commit height is raised to it.
-    fn meet(&self, mut append: Append<ChainBlock>, out: &mut Vec<Action>) -> Append<ChainBlock> {
+    fn resolve_match_point(&self, mut append: Append<ChainBlock>, out: &mut Vec<Action>) -> Append<ChainBlock> {
         if append.previous.height < self.committed.height && append.term == self.engine.status().term {
             append.previous = self.committed;
             append.commit = append.commit.max(self.committed);
@@ -126,24 +126,24 @@ impl Replica {
     }
 
     /// Retries the deferred appends after execution has advanced.
-    pub(super) fn retry_held(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
-        while let Some((from, session, append)) = self.held.pop() {
-            let parent = self.executed_of(append.previous);
+    pub(super) fn retry_deferred(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+        while let Some((from, session, append)) = self.deferred.pop() {
+            let parent = self.header_commitment(append.previous);
             let first = append
                 .blocks
                 .first()
-                .map(|block| self.judge(moment, &append, block, parent));
-            if matches!(first, Some(Verdict::Wait)) {
-                if self.has(append.previous) {
-                    self.held.put_back(append);
+                .map(|block| self.classify_block(moment, &append, block, parent));
+            if matches!(first, Some(Verdict::Defer)) {
+                if self.has_block(append.previous) {
+                    self.deferred.push_front(append);
                     return;
                 }
                 // The preceding blocks were lost. Drop this append, or it would block the queue forever.
                 continue;
             }
             if let Some(rest) = self.pass_prefix(moment, from, session, append, out) {
-                if self.held.from == Some((from, session)) {
-                    self.held.put_back(rest);
+                if self.deferred.from == Some((from, session)) {
+                    self.deferred.push_front(rest);
                 }
                 return;
             }
@@ -162,14 +162,14 @@ impl Replica {
         if append.term < self.engine.status().term {
             // A stale leader may legitimately send commitments that this node has long discarded. The engine accepts no
             // blocks from it anyway.
-            self.receive(moment, from, session, append, out);
+            self.pass_append_to_engine(moment, from, session, append, out);
             return None;
         }
-        let mut parent = self.executed_of(append.previous);
+        let mut parent = self.header_commitment(append.previous);
         let mut passed = 0_usize;
         let mut stopped_by = Verdict::Pass;
         for block in &append.blocks {
-            match self.judge(moment, &append, block, parent) {
+            match self.classify_block(moment, &append, block, parent) {
                 Verdict::Pass => passed = passed.saturating_add(1),
                 other => {
                     stopped_by = other;
@@ -183,32 +183,32 @@ impl Replica {
         let last = blocks.last().map_or(append.previous, quipu_consensus::block::Block::id);
         let mut prefix = with_blocks(append.clone(), blocks);
         if !rest.is_empty() {
-            prefix.commit = clip(append.commit, last);
+            prefix.commit = clamp_commit(append.commit, last);
         }
-        self.receive(moment, from, session, prefix, out);
-        if matches!(stopped_by, Verdict::Differs) {
-            self.refuse_from(&rest);
+        self.pass_append_to_engine(moment, from, session, prefix, out);
+        if matches!(stopped_by, Verdict::Mismatch) {
+            self.track_mismatch(&rest);
         }
-        self.follow_refused(&rest, out);
+        self.extend_mismatched_branch(&rest, out);
         match stopped_by {
-            Verdict::Pass | Verdict::Early => None,
+            Verdict::Pass | Verdict::TooFarAhead => None,
             // Defer only blocks that extend the engine's chain. Others would block the queue forever.
-            Verdict::Wait => (self.leader == Some(from) && self.has(last)).then(|| Append {
+            Verdict::Defer => (self.leader == Some(from) && self.has_block(last)).then(|| Append {
                 previous: last,
                 blocks: rest,
                 ..append
             }),
-            Verdict::Differs => {
+            Verdict::Mismatch => {
                 let said = rest.first().and_then(|block| SignedHeader::of(block.block()));
                 let said = said.map(Box::new);
                 out.push(Action::Distrusted { leader: from, said });
-                self.feed(moment, Input::Distrust { leader: from }, out);
+                self.step_engine(moment, Input::Distrust { leader: from }, out);
                 None
             }
         }
     }
 
-    fn judge(
+    fn classify_block(
         &self,
         moment: &Moment<'_>,
         append: &Append<ChainBlock>,
@@ -222,33 +222,33 @@ impl Replica {
         if header.height > append.commit.height && self.is_from_the_future(moment, header) {
             tracing::warn!(height = %header.height, time = %header.time,
                 "block time is too far ahead of this node's clock; ignoring the block for now");
-            return Verdict::Early;
+            return Verdict::TooFarAhead;
         }
         if parent == Some(header.executed) {
             return Verdict::Pass;
         }
-        match self.agreement.at(header.executed.height) {
+        match self.execution_quorum.commitment_at(header.executed.height) {
             Some(own) if *own == header.executed => Verdict::Pass,
-            Some(_) => Verdict::Differs,
-            None if header.executed.height > self.agreement.executed() => Verdict::Wait,
+            Some(_) => Verdict::Mismatch,
+            None if header.executed.height > self.execution_quorum.executed_height() => Verdict::Defer,
             // The commitment is older than any that a valid block above the commit height can contain.
-            None => Verdict::Differs,
+            None => Verdict::Mismatch,
         }
     }
 
     /// Returns whether the engine's chain contains the block. A block at or below the commit height is assumed to
     /// match, because every leader has the committed blocks.
-    pub(super) fn has(&self, id: BlockId) -> bool {
+    pub(super) fn has_block(&self, id: BlockId) -> bool {
         id.height <= self.committed.height || self.chain.at(id).is_some()
     }
 
     /// Returns the execution commitment in the header of a local block, or `None` if that header is not in memory. The
     /// caller then requires a locally computed commitment, which is stricter.
-    fn executed_of(&self, id: BlockId) -> Option<Executed> {
+    fn header_commitment(&self, id: BlockId) -> Option<Executed> {
         Some(self.chain.at(id)?.header().executed)
     }
 
-    fn receive(
+    fn pass_append_to_engine(
         &mut self,
         moment: &mut Moment<'_>,
         from: Slot,
@@ -256,7 +256,7 @@ impl Replica {
         append: Append<ChainBlock>,
         out: &mut Vec<Action>,
     ) {
-        self.feed(
+        self.step_engine(
             moment,
             Input::Receive {
                 from,
@@ -269,11 +269,11 @@ impl Replica {
 }
 
 /// Returns `append` as a heartbeat: without blocks, and positioned at `previous`, which the engine already has.
-fn contact(append: &Append<ChainBlock>, previous: BlockId) -> Append<ChainBlock> {
+fn to_heartbeat(append: &Append<ChainBlock>, previous: BlockId) -> Append<ChainBlock> {
     Append {
         previous,
         blocks: Vec::new(),
-        commit: clip(append.commit, previous),
+        commit: clamp_commit(append.commit, previous),
         ..append.clone()
     }
 }

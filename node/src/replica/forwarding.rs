@@ -13,13 +13,13 @@ use quipu_ledger::operation::Version;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::VerifiedTransaction;
 
-use super::{Action, ExecutedBlock, Moment, Origin, Replica, frame};
+use super::{Action, ExecutedBlock, Moment, Origin, Replica, send_control_frame};
 use crate::limits::{FORWARD_AGAIN_MS, FORWARD_FRAME_BYTES};
 use crate::mempool::pool::Added;
 use crate::protocol::peer::{PeerFrame, TransactionBytes};
 
 impl Replica {
-    pub(super) fn submitted(
+    pub(super) fn on_submit(
         &mut self,
         now: Tick,
         origin: Origin,
@@ -33,21 +33,21 @@ impl Replica {
                 if self.role != Role::Leader {
                     return;
                 }
-                self.leading.note_awaiting(slot);
-                if !self.leading.in_chain(&id) && self.pool.add(transaction) == Added::Full {
-                    self.refusals.entry((slot, session)).or_default().push(id);
+                self.proposer.record_awaiting_peer(slot);
+                if !self.proposer.in_chain(&id) && self.mempool.add(transaction) == Added::Full {
+                    self.dropped_forwards.entry((slot, session)).or_default().push(id);
                 }
                 return;
             }
         };
-        if self.leading.lately_executed(&id) {
+        if self.proposer.was_recently_executed(&id) {
             out.push(Action::AnswerFromIndex { ticket, id });
             return;
         }
         let busy = Rejection::Busy {
             retry_after_ms: RETRY_AFTER_MS,
         };
-        if !self.waiting.has_room(&transaction, &key) {
+        if !self.waiting.has_capacity(&transaction, &key) {
             out.push(Action::Reject {
                 ticket,
                 rejection: busy,
@@ -58,16 +58,16 @@ impl Replica {
             return;
         }
         let leads = self.role == Role::Leader;
-        if leads && !self.leading.in_chain(&id) && self.pool.add(transaction.clone()) == Added::Full {
+        if leads && !self.proposer.in_chain(&id) && self.mempool.add(transaction.clone()) == Added::Full {
             out.push(Action::Reject {
                 ticket,
                 rejection: busy,
             });
             return;
         }
-        let (arrival, unsettled) = self.waiting.begin(transaction, ticket);
+        let (arrival, unsettled) = self.waiting.insert(transaction, ticket);
         if leads {
-            unsettled.goes(now);
+            unsettled.mark_sent(now);
         } else {
             self.waiting.outbox.push(arrival);
         }
@@ -75,12 +75,12 @@ impl Replica {
 
     /// Forwards the transactions in the outbox to the leader, or adds them to the local mempool if this node is the
     /// leader.
-    pub(super) fn forward(&mut self, now: Tick, out: &mut Vec<Action>) {
+    pub(super) fn forward_pending(&mut self, now: Tick, out: &mut Vec<Action>) {
         if self.waiting.outbox.is_empty() {
             return;
         }
         if self.role == Role::Leader {
-            self.put_into_pool(now, out);
+            self.move_outbox_to_mempool(now, out);
             return;
         }
         let Some((leader, session)) = self.leader_session() else {
@@ -103,7 +103,7 @@ impl Replica {
             let Some(unsettled) = self.waiting.get_mut(arrival) else {
                 continue;
             };
-            unsettled.goes(now);
+            unsettled.mark_sent(now);
             size = size.saturating_add(unsettled.transaction.bytes().len());
             batch.push(TransactionBytes::from(unsettled.transaction.bytes().to_vec()));
             if size >= FORWARD_FRAME_BYTES {
@@ -115,23 +115,23 @@ impl Replica {
         }
     }
 
-    fn put_into_pool(&mut self, now: Tick, out: &mut Vec<Action>) {
+    fn move_outbox_to_mempool(&mut self, now: Tick, out: &mut Vec<Action>) {
         let mut full = Vec::new();
         for arrival in std::mem::take(&mut self.waiting.outbox) {
             let Some(unsettled) = self.waiting.get_mut(arrival) else {
                 continue;
             };
-            unsettled.goes(now);
+            unsettled.mark_sent(now);
             let id = unsettled.transaction.id();
-            if !self.leading.in_chain(&id) && self.pool.add(unsettled.transaction.clone()) == Added::Full {
+            if !self.proposer.in_chain(&id) && self.mempool.add(unsettled.transaction.clone()) == Added::Full {
                 full.push(id);
             }
         }
-        self.refuse(&full, RETRY_AFTER_MS, out);
+        self.reject_as_busy(&full, RETRY_AFTER_MS, out);
     }
 
     /// Handles the leader's report that it had no capacity for these transactions.
-    pub(super) fn refused_by(
+    pub(super) fn on_leader_busy(
         &mut self,
         from: Slot,
         session: SessionId,
@@ -142,14 +142,17 @@ impl Replica {
         // A report from any other node or session is stale: the transactions have since been sent to the current
         // leader.
         if self.leader_session() == Some((from, session)) {
-            self.refuse(transactions, retry_after_ms, out);
+            self.reject_as_busy(transactions, retry_after_ms, out);
         }
     }
 
     /// Responds with *busy* to the clients of these transactions, except for those that another send may have
     /// delivered.
-    fn refuse(&mut self, transactions: &[TransactionId], retry_after_ms: u64, out: &mut Vec<Action>) {
-        for refused in transactions.iter().filter_map(|id| self.waiting.refuse(id)) {
+    fn reject_as_busy(&mut self, transactions: &[TransactionId], retry_after_ms: u64, out: &mut Vec<Action>) {
+        for refused in transactions
+            .iter()
+            .filter_map(|id| self.waiting.remove_if_sent_once(id))
+        {
             let rejection = Rejection::Busy { retry_after_ms };
             out.extend(refused.tickets().map(|ticket| Action::Reject {
                 ticket,
@@ -159,23 +162,23 @@ impl Replica {
     }
 
     /// Tells peers which of their forwarded transactions were dropped for lack of capacity.
-    pub(super) fn tell_refusals(&mut self, out: &mut Vec<Action>) {
-        for ((slot, session), transactions) in std::mem::take(&mut self.refusals) {
+    pub(super) fn send_busy_reports(&mut self, out: &mut Vec<Action>) {
+        for ((slot, session), transactions) in std::mem::take(&mut self.dropped_forwards) {
             let busy = PeerFrame::Busy {
                 transactions,
                 retry_after_ms: RETRY_AFTER_MS,
             };
-            out.push(frame(slot, session, &busy));
+            out.push(send_control_frame(slot, session, &busy));
         }
     }
 
     /// Responds to the clients whose transactions were executed in `block`.
-    pub(super) fn answer_executed(&mut self, block: &ExecutedBlock, out: &mut Vec<Action>) {
+    pub(super) fn respond_to_executed(&mut self, block: &ExecutedBlock, out: &mut Vec<Action>) {
         if self.waiting.is_empty() {
             return;
         }
         for (position, result) in (0_u32..).zip(&block.results) {
-            let Some(unsettled) = self.waiting.settle(&result.id) else {
+            let Some(unsettled) = self.waiting.remove(&result.id) else {
                 continue;
             };
             for ticket in unsettled.tickets() {
@@ -201,7 +204,7 @@ impl Replica {
     /// Periodically sweeps the pending transactions. It resends those that timed out, rejects those that expired by the
     /// time of the last executed block, and requests a block if an expiry has passed by the clock but not in block
     /// time.
-    pub(super) fn expire_waiting(&mut self, moment: &Moment<'_>, out: &mut Vec<Action>) {
+    pub(super) fn sweep_pending(&mut self, moment: &Moment<'_>, out: &mut Vec<Action>) {
         if moment.now.0.saturating_sub(self.waiting.swept.0) < FORWARD_AGAIN_MS / 4 {
             return;
         }
@@ -228,7 +231,7 @@ impl Replica {
         }
         self.waiting.outbox.extend(silent);
         for id in expired {
-            let Some(unsettled) = self.waiting.settle(&id) else {
+            let Some(unsettled) = self.waiting.remove(&id) else {
                 continue;
             };
             let expires_at = unsettled.transaction.body().expires_at;
@@ -242,17 +245,17 @@ impl Replica {
             }));
         }
         if let Some(time) = overdue {
-            self.ask_for_block_at(time, out);
+            self.request_block_at(time, out);
         }
     }
 
     /// Requests a block whose time is at least `time`, on behalf of a waiting client.
-    pub(super) fn ask_for_block_at(&mut self, time: TimeMs, out: &mut Vec<Action>) {
+    pub(super) fn request_block_at(&mut self, time: TimeMs, out: &mut Vec<Action>) {
         if self.role == Role::Leader {
             let reached = self.chain.tip().header().time;
-            self.leading.wait_for(time, reached);
+            self.proposer.request_time(time, reached);
         } else if let Some((leader, session)) = self.leader_session() {
-            out.push(frame(leader, session, &PeerFrame::Expire { time }));
+            out.push(send_control_frame(leader, session, &PeerFrame::Expire { time }));
         }
     }
 }

@@ -12,46 +12,46 @@ use quipu_crypto::key::PublicKey;
 use quipu_ledger::transaction::VerifiedTransaction;
 
 use super::Ticket;
-use crate::limits::{FORWARD_AGAIN_MS, WAITING_ROOM};
+use crate::limits::{FORWARD_AGAIN_MS, PENDING_CAPACITY};
 use crate::queue::fair::Shares;
 
 /// The maximum number of times that the resend timeout doubles.
-const MOST_DOUBLINGS: u32 = 3;
+const MAX_BACKOFF_DOUBLINGS: u32 = 3;
 
 /// A request that waits for a transaction, and the key whose quota it is charged to.
 #[derive(Debug)]
 struct Place {
     ticket: Ticket,
-    holder: PublicKey,
+    charged_to: PublicKey,
 }
 
 /// A transaction without a result, and the requests that wait for it.
 #[derive(Debug)]
 pub(super) struct Unsettled {
     pub(super) transaction: VerifiedTransaction,
-    places: Vec<Place>,
+    requests: Vec<Place>,
     /// When it was last sent to the leader or added to the local mempool. `None` if it must be sent at once.
     sent: Option<Tick>,
     /// The number of times it was sent.
-    sendings: u32,
+    send_count: u32,
 }
 
 impl Unsettled {
     /// Records that the transaction was sent to the leader or added to the local mempool.
-    pub(super) fn goes(&mut self, now: Tick) {
+    pub(super) fn mark_sent(&mut self, now: Tick) {
         self.sent = Some(now);
-        self.sendings = self.sendings.saturating_add(1);
+        self.send_count = self.send_count.saturating_add(1);
     }
 
     /// Returns whether the transaction should be sent now. The timeout backs off exponentially, because resending does
     /// not help an overloaded leader.
     pub(super) fn is_due(&self, now: Tick) -> bool {
-        let patience = FORWARD_AGAIN_MS << self.sendings.saturating_sub(1).min(MOST_DOUBLINGS);
+        let patience = FORWARD_AGAIN_MS << self.send_count.saturating_sub(1).min(MAX_BACKOFF_DOUBLINGS);
         self.sent.is_none_or(|sent| now.0.saturating_sub(sent.0) >= patience)
     }
 
     pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> + '_ {
-        self.places.iter().map(|place| place.ticket)
+        self.requests.iter().map(|place| place.ticket)
     }
 }
 
@@ -66,7 +66,7 @@ pub(super) struct Waiting {
     /// Indexes exactly the transactions in `all`. Never iterated, because its order is not deterministic.
     by_id: HashMap<TransactionId, Arrival>,
     last: Arrival,
-    shares: Shares<PublicKey>,
+    quotas: Shares<PublicKey>,
     /// The transactions to send at the next opportunity.
     pub(super) outbox: Vec<Arrival>,
     pub(super) swept: Tick,
@@ -78,7 +78,7 @@ impl Default for Waiting {
             all: BTreeMap::new(),
             by_id: HashMap::new(),
             last: Arrival::default(),
-            shares: Shares::new(WAITING_ROOM),
+            quotas: Shares::new(PENDING_CAPACITY),
             outbox: Vec::new(),
             swept: Tick::default(),
         }
@@ -104,12 +104,12 @@ impl Waiting {
     }
 
     /// Returns whether the quotas allow another request for this transaction from `caller`.
-    pub(super) fn has_room(&self, transaction: &VerifiedTransaction, caller: &PublicKey) -> bool {
+    pub(super) fn has_capacity(&self, transaction: &VerifiedTransaction, caller: &PublicKey) -> bool {
         if self.by_id.contains_key(&transaction.id()) {
-            self.shares.has_room(caller, 0)
+            self.quotas.has_room(caller, 0)
         } else {
             let sender = &transaction.body().sender;
-            self.shares.has_room(sender, transaction.bytes().len())
+            self.quotas.has_room(sender, transaction.bytes().len())
         }
     }
 
@@ -119,36 +119,42 @@ impl Waiting {
         let Some(unsettled) = unsettled else {
             return false;
         };
-        unsettled.places.push(Place { ticket, holder: caller });
-        self.shares.take(caller, 0);
+        unsettled.requests.push(Place {
+            ticket,
+            charged_to: caller,
+        });
+        self.quotas.acquire(caller, 0);
         true
     }
 
     /// Adds a transaction that is not pending yet, with its first request.
-    pub(super) fn begin(&mut self, transaction: VerifiedTransaction, ticket: Ticket) -> (Arrival, &mut Unsettled) {
+    pub(super) fn insert(&mut self, transaction: VerifiedTransaction, ticket: Ticket) -> (Arrival, &mut Unsettled) {
         let holder = transaction.body().sender;
-        self.shares.take(holder, transaction.bytes().len());
+        self.quotas.acquire(holder, transaction.bytes().len());
         self.last = Arrival(self.last.0.saturating_add(1));
         self.by_id.insert(transaction.id(), self.last);
         let unsettled = Unsettled {
             transaction,
-            places: vec![Place { ticket, holder }],
+            requests: vec![Place {
+                ticket,
+                charged_to: holder,
+            }],
             sent: None,
-            sendings: 0,
+            send_count: 0,
         };
         (self.last, self.all.entry(self.last).or_insert(unsettled))
     }
 
     /// Removes a transaction whose outcome is known, and releases its quota.
-    pub(super) fn settle(&mut self, id: &TransactionId) -> Option<Unsettled> {
+    pub(super) fn remove(&mut self, id: &TransactionId) -> Option<Unsettled> {
         let arrival = self.by_id.remove(id)?;
         let unsettled = self
             .all
             .remove(&arrival)
             .expect("every indexed id has a pending transaction");
         let mut bytes = unsettled.transaction.bytes().len();
-        for place in &unsettled.places {
-            self.shares.give_back(&place.holder, bytes);
+        for place in &unsettled.requests {
+            self.quotas.release(&place.charged_to, bytes);
             bytes = 0;
         }
         Some(unsettled)
@@ -156,16 +162,16 @@ impl Waiting {
 
     /// Removes a transaction that the leader had no capacity for. If it was sent more than once it stays pending,
     /// because another send may have been accepted.
-    pub(super) fn refuse(&mut self, id: &TransactionId) -> Option<Unsettled> {
+    pub(super) fn remove_if_sent_once(&mut self, id: &TransactionId) -> Option<Unsettled> {
         let unsettled = self.by_id.get(id).and_then(|arrival| self.all.get(arrival))?;
-        if unsettled.sendings > 1 {
+        if unsettled.send_count > 1 {
             return None;
         }
-        self.settle(id)
+        self.remove(id)
     }
 
     /// Queues every pending transaction to be sent again, after a change of leader.
-    pub(super) fn send_again(&mut self) {
+    pub(super) fn resend_all(&mut self) {
         self.all.values_mut().for_each(|unsettled| unsettled.sent = None);
         self.outbox = self.all.keys().copied().collect();
     }
@@ -211,26 +217,26 @@ mod tests {
         let length = large(0).bytes().len();
         let mut begun = Vec::new();
         for next in (0..u8::MAX).map(large) {
-            if !waiting.has_room(&next, &sender) {
+            if !waiting.has_capacity(&next, &sender) {
                 break;
             }
             begun.push(next.clone());
-            waiting.begin(next, Ticket(0));
+            waiting.insert(next, Ticket(0));
         }
-        let share = WAITING_ROOM.bytes / 2 / length;
+        let share = PENDING_CAPACITY.bytes / 2 / length;
         assert!(
             begun.len().abs_diff(share) <= 1,
             "{} of {share} of one sender",
             begun.len()
         );
         let mut tickets = begun.len();
-        while waiting.has_room(&begun[0], &sender) {
+        while waiting.has_capacity(&begun[0], &sender) {
             assert!(waiting.join(&begun[0].id(), Ticket(tickets as u64), sender));
             tickets += 1;
         }
-        assert_eq!(tickets, WAITING_ROOM.items / 2);
-        begun.iter().for_each(|settled| drop(waiting.settle(&settled.id())));
-        assert_eq!(waiting.shares.held(), Room::default());
+        assert_eq!(tickets, PENDING_CAPACITY.items / 2);
+        begun.iter().for_each(|settled| drop(waiting.remove(&settled.id())));
+        assert_eq!(waiting.quotas.used(), Room::default());
     }
 
     #[test]
@@ -238,41 +244,41 @@ mod tests {
         let mut waiting = Waiting::default();
         let (sender, other) = (key(1).public(), key(2).public());
         let first = transaction(1, 100);
-        waiting.begin(first.clone(), Ticket(0));
-        for ticket in 1..=WAITING_ROOM.items as u64 {
-            if !waiting.has_room(&first, &other) {
+        waiting.insert(first.clone(), Ticket(0));
+        for ticket in 1..=PENDING_CAPACITY.items as u64 {
+            if !waiting.has_capacity(&first, &other) {
                 break;
             }
             assert!(waiting.join(&first.id(), Ticket(ticket), other));
         }
-        assert!(!waiting.has_room(&first, &other), "it has its share and no more");
-        assert!(waiting.has_room(&transaction(2, 100), &sender));
-        let settled = waiting.settle(&first.id()).unwrap();
+        assert!(!waiting.has_capacity(&first, &other), "it has its share and no more");
+        assert!(waiting.has_capacity(&transaction(2, 100), &sender));
+        let settled = waiting.remove(&first.id()).unwrap();
         assert_eq!(
             settled.tickets().count(),
-            WAITING_ROOM.items / 2 + 1,
+            PENDING_CAPACITY.items / 2 + 1,
             "and the first one"
         );
-        assert_eq!(waiting.shares.held(), Room::default());
+        assert_eq!(waiting.quotas.used(), Room::default());
     }
 
     #[test]
     fn only_what_went_once_is_given_back_where_there_was_no_room() {
         let mut waiting = Waiting::default();
         let (once, twice) = (transaction(1, 10), transaction(2, 10));
-        waiting.begin(once.clone(), Ticket(1)).1.goes(Tick(1));
-        let unsettled = waiting.begin(twice.clone(), Ticket(2)).1;
-        unsettled.goes(Tick(1));
+        waiting.insert(once.clone(), Ticket(1)).1.mark_sent(Tick(1));
+        let unsettled = waiting.insert(twice.clone(), Ticket(2)).1;
+        unsettled.mark_sent(Tick(1));
         assert!(!unsettled.is_due(Tick(FORWARD_AGAIN_MS)));
         assert!(unsettled.is_due(Tick(1 + FORWARD_AGAIN_MS)));
-        unsettled.goes(Tick(1 + FORWARD_AGAIN_MS));
+        unsettled.mark_sent(Tick(1 + FORWARD_AGAIN_MS));
         assert!(
-            waiting.refuse(&twice.id()).is_none(),
+            waiting.remove_if_sent_once(&twice.id()).is_none(),
             "the first sending may be in a block"
         );
-        let refused = waiting.refuse(&once.id()).unwrap();
+        let refused = waiting.remove_if_sent_once(&once.id()).unwrap();
         assert_eq!(refused.tickets().collect::<Vec<_>>(), [Ticket(1)]);
-        assert!(waiting.refuse(&once.id()).is_none(), "it is told once");
+        assert!(waiting.remove_if_sent_once(&once.id()).is_none(), "it is told once");
         assert_eq!(waiting.len(), 1);
     }
 
@@ -281,10 +287,10 @@ mod tests {
         let mut waiting = Waiting::default();
         let came: Vec<_> = (0..40).map(|nonce| transaction(nonce, 10)).collect();
         for (ticket, transaction) in (0..).zip(&came) {
-            waiting.begin(transaction.clone(), Ticket(ticket)).1.goes(Tick(1));
+            waiting.insert(transaction.clone(), Ticket(ticket)).1.mark_sent(Tick(1));
         }
-        waiting.settle(&came[7].id());
-        waiting.send_again();
+        waiting.remove(&came[7].id());
+        waiting.resend_all();
         let outbox = std::mem::take(&mut waiting.outbox);
         let sent: Vec<_> = outbox
             .into_iter()

@@ -21,10 +21,10 @@ use quipu_ledger::vote::{EngineId, VoteStatement};
 
 use super::{Action, Moment, Replica};
 use crate::limits::{
-    EXECUTION_WAIT_MS, IDLE_NAMING_MS, REMEMBERED_TRANSACTIONS, SMALL_BLOCK_BYTES, UNCOMMITTED_BLOCKS,
+    CACHED_TRANSACTIONS, EXECUTION_WAIT_MS, IDLE_COMMITMENT_DELAY_MS, SMALL_BLOCK_BYTES, UNCOMMITTED_BLOCKS,
     UNEXECUTED_BLOCKS,
 };
-use crate::protocol::block::{ChainBlock, configuration, vote_entries};
+use crate::protocol::block::{ChainBlock, decode_vote_entries, to_configuration};
 
 /// The minimum interval between empty blocks that clients request, to settle an expiry or to get a fresh proof.
 const REQUESTED_BLOCK_INTERVAL_MS: u64 = 1_000;
@@ -45,7 +45,7 @@ pub(super) struct Leading {
     /// When a block last reached an awaited expiry.
     expiry_served_at: Option<Tick>,
     /// When the last block was built.
-    cut_at: Tick,
+    last_built_at: Tick,
     /// The peers whose clients are waiting for transactions in the next block.
     awaiting: BTreeSet<Slot>,
 }
@@ -59,7 +59,7 @@ impl Leading {
             last_transactions,
             expiry: None,
             expiry_served_at: None,
-            cut_at: Tick(0),
+            last_built_at: Tick(0),
             awaiting: BTreeSet::new(),
         }
     }
@@ -70,17 +70,17 @@ impl Leading {
         self.awaiting.clear();
     }
 
-    pub(super) fn truncated(&mut self, from: Height) {
+    pub(super) fn on_truncate(&mut self, from: Height) {
         self.last_transactions = self.last_transactions.min(from);
         self.in_chain.clear();
     }
 
-    pub(super) fn transactions_at(&mut self, height: Height) {
+    pub(super) fn record_transactions_at(&mut self, height: Height) {
         self.last_transactions = height;
     }
 
     /// Records that `peer` has forwarded a transaction, so its clients are waiting for the next block.
-    pub(super) fn note_awaiting(&mut self, peer: Slot) {
+    pub(super) fn record_awaiting_peer(&mut self, peer: Slot) {
         self.awaiting.insert(peer);
     }
 
@@ -88,7 +88,7 @@ impl Leading {
     ///
     /// A late request for a time that was already reached is ignored: no block would clear it, and it would hide later
     /// requests.
-    pub(super) fn wait_for(&mut self, expiry: TimeMs, reached: TimeMs) {
+    pub(super) fn request_time(&mut self, expiry: TimeMs, reached: TimeMs) {
         if expiry <= reached {
             return;
         }
@@ -107,7 +107,7 @@ impl Leading {
                 self.executed_order.push_back(result.id);
             }
         }
-        while self.executed_order.len() > REMEMBERED_TRANSACTIONS {
+        while self.executed_order.len() > CACHED_TRANSACTIONS {
             if let Some(oldest) = self.executed_order.pop_front() {
                 self.executed.remove(&oldest);
             }
@@ -120,7 +120,7 @@ impl Leading {
     }
 
     /// Returns whether this node executed the transaction recently.
-    pub(super) fn lately_executed(&self, id: &TransactionId) -> bool {
+    pub(super) fn was_recently_executed(&self, id: &TransactionId) -> bool {
         self.executed.contains(id)
     }
 }
@@ -128,16 +128,11 @@ impl Leading {
 impl Replica {
     /// Proposes the opening block, which carries the votes that elected this node, including its own. Does nothing if
     /// this node may not add blocks.
-    pub(super) fn begin_to_lead(
-        &mut self,
-        moment: &Moment<'_>,
-        votes: &[(Slot, VoteSignature)],
-        out: &mut Vec<Action>,
-    ) {
+    pub(super) fn on_elected(&mut self, moment: &Moment<'_>, votes: &[(Slot, VoteSignature)], out: &mut Vec<Action>) {
         let Some(proposal) = self.engine.proposal() else {
             // A leader that is no longer a voter in its own chain only replicates its existing blocks and then
             // transfers leadership (M-7 in `docs/consensus.md`).
-            if configuration(self.chain.tip().membership()).votes(self.slot) {
+            if to_configuration(self.chain.tip().membership()).is_voter(self.slot) {
                 out.push(Action::Halt(
                     "this node was elected leader, but the engine does not allow it to propose a block".to_owned(),
                 ));
@@ -156,26 +151,26 @@ impl Replica {
         entries.extend(
             votes
                 .iter()
-                .filter_map(|(_, signature)| vote_entries(signature))
+                .filter_map(|(_, signature)| decode_vote_entries(signature))
                 .flatten(),
         );
         entries.sort_unstable_by_key(|entry| (entry.slot, entry.outgoing));
         entries.dedup_by_key(|entry| (entry.slot, entry.outgoing));
-        self.remember_chain();
-        self.leading.cut_at = moment.now;
-        self.certifying.begin_term();
+        self.collect_unexecuted_ids();
+        self.proposer.last_built_at = moment.now;
+        self.certificates.begin_term();
         // The opening block commits the blocks of earlier terms, which any peer's clients may be waiting for.
-        self.leading.awaiting.extend(self.sessions.keys());
+        self.proposer.awaiting.extend(self.sessions.keys());
         self.propose(moment, Items::Votes(entries), out);
     }
 
     /// Collects the ids of the appended but unexecuted transactions, so that they are not proposed again.
-    fn remember_chain(&mut self) {
-        self.leading.in_chain.clear();
-        let mut height = self.agreement.executed().next();
+    fn collect_unexecuted_ids(&mut self) {
+        self.proposer.in_chain.clear();
+        let mut height = self.execution_quorum.executed_height().next();
         while height <= self.chain.tip().id().height {
             if let Some(block) = self.engine.block(height) {
-                self.leading
+                self.proposer
                     .in_chain
                     .extend(block.block().transactions().iter().map(SignedTransaction::id));
             }
@@ -204,32 +199,32 @@ impl Replica {
     }
 
     /// Builds and proposes as many blocks as are due.
-    pub(super) fn cut_blocks(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    pub(super) fn propose_due_blocks(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         while self.role == Role::Leader && !self.stopping {
             let Some(proposal) = self.engine.proposal() else { return };
-            if proposal.opening || !self.ready_to_cut(moment) {
+            if proposal.opening || !self.is_block_due(moment) {
                 return;
             }
             let time = self.block_time(moment);
             let latest = self.chain.tip().membership().parameters.latest_expiry(time);
-            let (leading, expiries) = (&self.leading, time.next()..=latest);
+            let (leading, expiries) = (&self.proposer, time.next()..=latest);
             let taken = self
-                .pool
+                .mempool
                 .take(&expiries, MAX_BLOCK_TRANSACTIONS, BLOCK_CUT_BYTES, |id| {
                     leading.in_chain(id)
                 });
-            if taken.is_empty() && !self.empty_block_is_due(moment) {
+            if taken.is_empty() && !self.is_empty_block_due(moment) {
                 return;
             }
-            self.leading.in_chain.extend(taken.iter().map(|tx| tx.id()));
-            self.leading.cut_at = moment.now;
+            self.proposer.in_chain.extend(taken.iter().map(|tx| tx.id()));
+            self.proposer.last_built_at = moment.now;
             let items = taken.into_iter().map(|tx| tx.transaction().clone()).collect();
             let before = self.chain.tip().id().height;
             self.propose(moment, Items::Transactions(items), out);
-            if self.leading.awaited_time(time).is_some() {
-                (self.leading.expiry, self.leading.expiry_served_at) = (None, Some(moment.now));
+            if self.proposer.awaited_time(time).is_some() {
+                (self.proposer.expiry, self.proposer.expiry_served_at) = (None, Some(moment.now));
             }
-            self.drain(moment, out);
+            self.drain_engine_inputs(moment, out);
             if self.chain.tip().id().height == before {
                 return;
             }
@@ -239,43 +234,44 @@ impl Replica {
     /// Returns whether a block is due. A full block never waits. Others wait for the disk and for execution. A small
     /// block also waits until earlier blocks are committed, because every block has a fixed cost on every node, and
     /// transactions that arrive in the meantime can join it.
-    fn ready_to_cut(&self, moment: &Moment<'_>) -> bool {
-        if self.pool.is_empty() {
-            return self.empty_block_is_due(moment);
+    fn is_block_due(&self, moment: &Moment<'_>) -> bool {
+        if self.mempool.is_empty() {
+            return self.is_empty_block_due(moment);
         }
         let uncommitted = self.chain.tip().id().height.since(self.committed.height);
-        let bytes = self.pool.bytes();
+        let bytes = self.mempool.bytes();
         let in_time = uncommitted == 0 || (uncommitted < UNCOMMITTED_BLOCKS && bytes >= SMALL_BLOCK_BYTES);
-        bytes >= BLOCK_CUT_BYTES || (self.unsynced == 0 && in_time && !self.execution_has_enough(moment))
+        bytes >= BLOCK_CUT_BYTES || (self.unsynced == 0 && in_time && !self.is_execution_backlogged(moment))
     }
 
     /// Returns whether execution is so far behind that another block would only queue for it. Proposing anyway would
     /// fragment the load: each small block's responses trigger the next small block, and the per-block cost slows
     /// execution further.
-    fn execution_has_enough(&self, moment: &Moment<'_>) -> bool {
-        let waited = moment.now.0.saturating_sub(self.leading.cut_at.0);
-        self.committed.height.since(self.agreement.executed()) >= UNEXECUTED_BLOCKS && waited < EXECUTION_WAIT_MS
+    fn is_execution_backlogged(&self, moment: &Moment<'_>) -> bool {
+        let waited = moment.now.0.saturating_sub(self.proposer.last_built_at.0);
+        self.committed.height.since(self.execution_quorum.executed_height()) >= UNEXECUTED_BLOCKS
+            && waited < EXECUTION_WAIT_MS
     }
 
-    fn empty_block_is_due(&self, moment: &Moment<'_>) -> bool {
+    fn is_empty_block_due(&self, moment: &Moment<'_>) -> bool {
         let tip = self.chain.tip().header();
-        let awaited = self.leading.awaited_time(self.block_time(moment));
-        let served_at = self.leading.expiry_served_at;
+        let awaited = self.proposer.awaited_time(self.block_time(moment));
+        let served_at = self.proposer.expiry_served_at;
         let may_serve = served_at.is_none_or(|at| moment.now.since(at) >= REQUESTED_BLOCK_INTERVAL_MS);
         if may_serve && awaited.is_some_and(|expiry| tip.time < expiry) {
             return true;
         }
-        let idle = moment.now.0.saturating_sub(self.leading.cut_at.0) >= IDLE_NAMING_MS;
-        let unnamed = self.leading.last_transactions > tip.executed.height;
-        idle && unnamed && self.name_executed().height >= self.leading.last_transactions
+        let idle = moment.now.0.saturating_sub(self.proposer.last_built_at.0) >= IDLE_COMMITMENT_DELAY_MS;
+        let unnamed = self.proposer.last_transactions > tip.executed.height;
+        idle && unnamed && self.next_commitment().height >= self.proposer.last_transactions
     }
 
     /// Returns the execution commitment for the next block: the highest that this node and a quorum agree on, or the
     /// parent's if there is no newer one.
-    fn name_executed(&self) -> Executed {
+    fn next_commitment(&self) -> Executed {
         let parent = self.chain.tip().header().executed;
-        self.agreement
-            .named(self.slot, &configuration(self.chain.tip().membership()))
+        self.execution_quorum
+            .quorum_commitment(self.slot, &to_configuration(self.chain.tip().membership()))
             .filter(|executed| executed.height > parent.height)
             .copied()
             .unwrap_or(parent)
@@ -283,23 +279,23 @@ impl Replica {
 
     /// Builds the next block and queues it for the engine.
     pub(super) fn propose(&mut self, moment: &Moment<'_>, items: Items, out: &mut Vec<Action>) {
-        match self.make_block(moment, self.engine.status().term, items) {
-            Ok(block) => self.give(moment, block),
+        match self.build_block(moment, self.engine.status().term, items) {
+            Ok(block) => self.queue_proposal(moment, block),
             Err(error) => out.push(Action::Halt(format!("this node built an invalid block: {error}"))),
         }
     }
 
     /// Queues a block as a proposal for the engine. It takes effect when the engine's inputs are next drained.
-    pub(super) fn give(&mut self, moment: &Moment<'_>, block: ChainBlock) {
-        self.certify_next(moment.now);
-        let awaited_by = self.leading.awaiting.clone();
-        if self.pool.is_empty() {
-            self.leading.awaiting.clear();
+    pub(super) fn queue_proposal(&mut self, moment: &Moment<'_>, block: ChainBlock) {
+        self.request_signatures_if_due(moment.now);
+        let awaited_by = self.proposer.awaiting.clone();
+        if self.mempool.is_empty() {
+            self.proposer.awaiting.clear();
         }
-        self.own_inputs.push_back(Input::Propose { block, awaited_by });
+        self.engine_inputs.push_back(Input::Propose { block, awaited_by });
     }
 
-    pub(super) fn make_block(&self, moment: &Moment<'_>, term: Term, items: Items) -> Result<ChainBlock, String> {
+    pub(super) fn build_block(&self, moment: &Moment<'_>, term: Term, items: Items) -> Result<ChainBlock, String> {
         let time = self.time_for(moment, &items);
         let body = Body {
             items,
@@ -308,7 +304,7 @@ impl Replica {
         let header = self
             .chain
             .tip()
-            .next(term, time, self.slot, self.name_executed(), &body);
+            .next(term, time, self.slot, self.next_commitment(), &body);
         let key = self.keys.for_block(self.slot, self.chain.tip().membership());
         let block: Block = rules::seal(header, body, key).map_err(|error| error.to_string())?;
         let tip: ChainTip = self.chain.tip().extend(&block).map_err(|fault| fault.to_string())?;
@@ -324,9 +320,9 @@ mod tests {
     #[test]
     fn a_late_question_about_a_past_time_does_not_hide_a_later_one() {
         let mut leading = Leading::new(Height::ZERO);
-        leading.wait_for(TimeMs(10), TimeMs(20));
-        leading.wait_for(TimeMs(40), TimeMs(20));
-        leading.wait_for(TimeMs(30), TimeMs(20));
+        leading.request_time(TimeMs(10), TimeMs(20));
+        leading.request_time(TimeMs(40), TimeMs(20));
+        leading.request_time(TimeMs(30), TimeMs(20));
         assert_eq!(leading.expiry, Some(TimeMs(30)));
     }
 }

@@ -10,12 +10,12 @@ use quipu_consensus::engine::Role;
 use quipu_consensus::input::{Input, ReadTicket, SessionId, Tick};
 use quipu_crypto::id::{Height, Slot};
 
-use super::{Action, Moment, Replica, Ticket, frame};
-use crate::limits::{READ_WAIT_MS, WAITING_READS};
+use super::{Action, Moment, Replica, Ticket, send_control_frame};
+use crate::limits::{MAX_PENDING_READS, READ_WAIT_MS};
 use crate::protocol::peer::PeerFrame;
 
 /// How long to wait for the response to a `ReadIndex` request before sending another, in milliseconds.
-const ASK_AGAIN_MS: u64 = 200;
+const READ_INDEX_RETRY_MS: u64 = 200;
 
 /// The client or peer for which the engine is confirming a read.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +35,7 @@ type Reader = (Ticket, Tick);
 #[derive(Debug)]
 struct Question {
     leader: (Slot, SessionId),
-    left: Tick,
+    sent_at: Tick,
     readers: Vec<Reader>,
 }
 
@@ -48,20 +48,20 @@ pub(super) struct Reads {
     /// Reads that wait for the next `ReadIndex` request.
     waiting: Vec<Reader>,
     /// Outstanding requests by number. A response to one also answers all earlier ones.
-    asked: BTreeMap<u64, Question>,
+    requests: BTreeMap<u64, Question>,
     /// Confirmed reads that wait for their height to be executed. The number in the key distinguishes reads of the same
     /// height.
     confirmed: BTreeMap<(Height, u64), Reader>,
 }
 
 impl Reads {
-    fn number(&mut self) -> u64 {
+    fn next_number(&mut self) -> u64 {
         self.next = self.next.wrapping_add(1);
         self.next
     }
 
     fn len(&self) -> usize {
-        let asked = self.asked.values().map(|question| question.readers.len());
+        let asked = self.requests.values().map(|question| question.readers.len());
         asked
             .fold(self.waiting.len(), usize::saturating_add)
             .saturating_add(self.confirming.len())
@@ -70,8 +70,8 @@ impl Reads {
 }
 
 impl Replica {
-    pub(super) fn read(&mut self, moment: &mut Moment<'_>, ticket: Ticket, out: &mut Vec<Action>) {
-        if self.reads.len() >= WAITING_READS {
+    pub(super) fn on_read(&mut self, moment: &mut Moment<'_>, ticket: Ticket, out: &mut Vec<Action>) {
+        if self.reads.len() >= MAX_PENDING_READS {
             out.push(Action::ReadNow {
                 ticket,
                 confirmed: false,
@@ -86,41 +86,42 @@ impl Replica {
     /// all of them, and reads that arrive in the meantime share the next request.
     fn confirm_reads(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         if self.role == Role::Leader {
-            let asked = std::mem::take(&mut self.reads.asked);
+            let asked = std::mem::take(&mut self.reads.requests);
             let asked = asked.into_values().flat_map(|question| question.readers);
             let readers: Vec<Reader> = asked.chain(std::mem::take(&mut self.reads.waiting)).collect();
             for (ticket, since) in readers {
-                self.confirm_here(moment, Asker::Client(ticket), since, out);
+                self.confirm_with_engine(moment, Asker::Client(ticket), since, out);
             }
             return;
         }
         let Some(leader) = self.leader_session() else { return };
         let now = moment.now;
-        let last = self.reads.asked.last_key_value().map(|(_, question)| question);
-        let is_open =
-            |question: &Question| question.leader == leader && now.0.saturating_sub(question.left.0) < ASK_AGAIN_MS;
+        let last = self.reads.requests.last_key_value().map(|(_, question)| question);
+        let is_open = |question: &Question| {
+            question.leader == leader && now.0.saturating_sub(question.sent_at.0) < READ_INDEX_RETRY_MS
+        };
         if last.is_some_and(is_open) || (last.is_none() && self.reads.waiting.is_empty()) {
             return;
         }
-        let number = self.reads.number();
+        let number = self.reads.next_number();
         let question = Question {
             leader,
-            left: now,
+            sent_at: now,
             readers: std::mem::take(&mut self.reads.waiting),
         };
-        self.reads.asked.insert(number, question);
+        self.reads.requests.insert(number, question);
         let (slot, session) = leader;
-        out.push(frame(slot, session, &PeerFrame::ReadIndex { number }));
+        out.push(send_control_frame(slot, session, &PeerFrame::ReadIndex { number }));
     }
 
-    fn confirm_here(&mut self, moment: &mut Moment<'_>, asker: Asker, since: Tick, out: &mut Vec<Action>) {
-        let number = self.reads.number();
+    fn confirm_with_engine(&mut self, moment: &mut Moment<'_>, asker: Asker, since: Tick, out: &mut Vec<Action>) {
+        let number = self.reads.next_number();
         self.reads.confirming.insert(number, (asker, since));
         let ticket = ReadTicket(number);
-        self.feed(moment, Input::Read { ticket }, out);
+        self.step_engine(moment, Input::Read { ticket }, out);
     }
 
-    pub(super) fn read_for_peer(
+    pub(super) fn on_read_index_request(
         &mut self,
         moment: &mut Moment<'_>,
         slot: Slot,
@@ -128,42 +129,50 @@ impl Replica {
         number: u64,
         out: &mut Vec<Action>,
     ) {
-        if self.role != Role::Leader || self.reads.len() >= WAITING_READS {
-            out.push(frame(slot, session, &PeerFrame::ReadHeight { number, height: None }));
+        if self.role != Role::Leader || self.reads.len() >= MAX_PENDING_READS {
+            out.push(send_control_frame(
+                slot,
+                session,
+                &PeerFrame::ReadHeight { number, height: None },
+            ));
             return;
         }
         let asker = Asker::Peer { slot, session, number };
-        self.confirm_here(moment, asker, moment.now, out);
+        self.confirm_with_engine(moment, asker, moment.now, out);
     }
 
     /// Handles the engine's result for a read: its height, or `None` if leadership could not be confirmed.
-    pub(super) fn read_ready(&mut self, ticket: ReadTicket, height: Option<Height>, out: &mut Vec<Action>) {
+    pub(super) fn on_read_ready(&mut self, ticket: ReadTicket, height: Option<Height>, out: &mut Vec<Action>) {
         let Some((asker, since)) = self.reads.confirming.remove(&ticket.0) else {
             return;
         };
         match asker {
             Asker::Peer { slot, session, number } => {
-                out.push(frame(slot, session, &PeerFrame::ReadHeight { number, height }));
+                out.push(send_control_frame(
+                    slot,
+                    session,
+                    &PeerFrame::ReadHeight { number, height },
+                ));
             }
-            Asker::Client(ticket) => self.settle((ticket, since), height, out),
+            Asker::Client(ticket) => self.resolve_read((ticket, since), height, out),
         }
     }
 
     /// Handles the leader's response to a `ReadIndex` request.
-    pub(super) fn read_height(
+    pub(super) fn on_read_index_response(
         &mut self,
         moment: &mut Moment<'_>,
         number: u64,
         height: Option<Height>,
         out: &mut Vec<Action>,
     ) {
-        if !self.reads.asked.contains_key(&number) {
+        if !self.reads.requests.contains_key(&number) {
             return;
         }
-        let later = self.reads.asked.split_off(&number.saturating_add(1));
-        let answered = std::mem::replace(&mut self.reads.asked, later);
+        let later = self.reads.requests.split_off(&number.saturating_add(1));
+        let answered = std::mem::replace(&mut self.reads.requests, later);
         for reader in answered.into_values().flat_map(|question| question.readers) {
-            self.settle(reader, height, out);
+            self.resolve_read(reader, height, out);
         }
         // If the leader could not confirm the reads, retry at the next tick instead of immediately.
         if height.is_some() {
@@ -171,14 +180,14 @@ impl Replica {
         }
     }
 
-    fn settle(&mut self, reader: Reader, height: Option<Height>, out: &mut Vec<Action>) {
+    fn resolve_read(&mut self, reader: Reader, height: Option<Height>, out: &mut Vec<Action>) {
         match height {
-            Some(height) if height <= self.agreement.executed() => out.push(Action::ReadNow {
+            Some(height) if height <= self.execution_quorum.executed_height() => out.push(Action::ReadNow {
                 ticket: reader.0,
                 confirmed: true,
             }),
             Some(height) => {
-                let number = self.reads.number();
+                let number = self.reads.next_number();
                 self.reads.confirmed.insert((height, number), reader);
             }
             None => self.reads.waiting.push(reader),
@@ -186,7 +195,7 @@ impl Replica {
     }
 
     /// Releases the confirmed reads that were waiting for `height` to be executed.
-    pub(super) fn reads_executed(&mut self, height: Height, out: &mut Vec<Action>) {
+    pub(super) fn release_reads(&mut self, height: Height, out: &mut Vec<Action>) {
         let later = self.reads.confirmed.split_off(&(height.next(), 0));
         let due = std::mem::replace(&mut self.reads.confirmed, later);
         out.extend(due.into_values().map(|(ticket, _)| Action::ReadNow {
@@ -209,10 +218,10 @@ impl Replica {
         };
         give_up(&mut reads.waiting);
         reads
-            .asked
+            .requests
             .values_mut()
             .for_each(|question| give_up(&mut question.readers));
-        reads.asked.retain(|_, question| !late(&question.left));
+        reads.requests.retain(|_, question| !late(&question.sent_at));
         let confirming = reads.confirming.extract_if(.., |_, (_, since)| late(since));
         given_up.extend(confirming.filter_map(|(_, (asker, _))| match asker {
             Asker::Client(ticket) => Some(ticket),

@@ -33,17 +33,17 @@ impl Replica {
             return Err(ChangeRefusal::NotLeader);
         }
         let tip = Arc::clone(self.chain.tip());
-        if tip.asked() == Some(request.request.hash()) {
+        if tip.pending_change() == Some(request.request.hash()) {
             return Ok(tip.membership_height());
         }
-        if tip.asked().is_some() {
+        if tip.pending_change().is_some() {
             let begun = tip.membership_height();
             return Err(ChangeRefusal::UnderWay { begun });
         }
         let proposal = self.engine.proposal().ok_or(ChangeRefusal::NotYet)?;
         let asked = request.request.membership.clone();
         let items = Items::Membership(Box::new(tip.begin_change(request)));
-        let block = self.make_block(moment, proposal.term, items);
+        let block = self.build_block(moment, proposal.term, items);
         let block = block.map_err(ChangeRefusal::Invalid)?;
         tip.check_stored(block.block())
             .map_err(|fault| ChangeRefusal::Invalid(fault.to_string()))?;
@@ -55,24 +55,28 @@ impl Replica {
             peers: &peers,
             now: moment.now,
         };
-        answering.can_decide(tip.membership(), &asked)?;
+        answering.check_change(tip.membership(), &asked)?;
         if proposal.change != Change::Joint {
             return Err(ChangeRefusal::NotYet);
         }
         let height = block.block().header().height;
-        self.give(moment, block);
-        self.drain(moment, out);
+        self.queue_proposal(moment, block);
+        self.drain_engine_inputs(moment, out);
         Ok(height)
     }
 
     /// On the leader: completes the change in progress as soon as its joint block is certified, even if another leader
     /// started it.
-    pub(super) fn end_change(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
+    pub(super) fn finish_change(&mut self, moment: &mut Moment<'_>, out: &mut Vec<Action>) {
         let may = |engine: &super::BoxedEngine| {
             let proposal = engine.proposal();
             proposal.is_some_and(|proposal| proposal.change == Change::Final && !proposal.opening)
         };
-        if self.role != Role::Leader || self.stopping || self.chain.tip().asked().is_none() || !may(&self.engine) {
+        if self.role != Role::Leader
+            || self.stopping
+            || self.chain.tip().pending_change().is_none()
+            || !may(&self.engine)
+        {
             return;
         }
         let record = self
@@ -80,18 +84,18 @@ impl Replica {
             .and_then(|newest| self.chain.tip().end_change(newest));
         if let Some(record) = record {
             self.propose(moment, Items::Membership(Box::new(record)), out);
-            self.drain(moment, out);
+            self.drain_engine_inputs(moment, out);
         }
     }
 
     /// Publishes the committed and the uncommitted membership, if either has changed.
-    pub(super) fn tell_members(&mut self, out: &mut Vec<Action>) {
-        let (committed, tip) = (self.chain.settled_end(), self.chain.tip());
+    pub(super) fn publish_membership(&mut self, out: &mut Vec<Action>) {
+        let (committed, tip) = (self.chain.committed_tip(), self.chain.tip());
         let standing = (committed.membership_height(), tip.membership_height());
-        if self.members_told == Some(standing) {
+        if self.published_membership == Some(standing) {
             return;
         }
-        self.members_told = Some(standing);
+        self.published_membership = Some(standing);
         out.push(Action::Members {
             committed: Standing {
                 height: committed.membership_height(),
@@ -111,25 +115,25 @@ struct Answering<'a> {
 
 impl Answering<'_> {
     /// Checks that every new voter has caught up, and that the responsive voters form a majority in both memberships.
-    fn can_decide(&self, now: &Membership, asked: &Membership) -> Result<(), ChangeRefusal> {
+    fn check_change(&self, now: &Membership, asked: &Membership) -> Result<(), ChangeRefusal> {
         let votes = |slot: Slot| now.voters().any(|voter| voter.slot == slot);
         if let Some(behind) = asked
             .voters()
-            .find(|node| !votes(node.slot) && !self.keeps_up(node.slot))
+            .find(|node| !votes(node.slot) && !self.is_caught_up(node.slot))
         {
             let node = behind.name.clone();
             return Err(ChangeRefusal::Behind { node });
         }
-        self.reaches(now)?;
-        self.reaches(asked)
+        self.check_majority(now)?;
+        self.check_majority(asked)
     }
 
-    fn keeps_up(&self, slot: Slot) -> bool {
+    fn is_caught_up(&self, slot: Slot) -> bool {
         let near = self.peers.get(&slot).and_then(|peer| peer.near_since);
         near.is_some_and(|since| self.now.since(since) >= PROMOTION_MS)
     }
 
-    fn reaches(&self, membership: &Membership) -> Result<(), ChangeRefusal> {
+    fn check_majority(&self, membership: &Membership) -> Result<(), ChangeRefusal> {
         let answers =
             |node: &&Node| node.slot == self.own || self.peers.get(&node.slot).is_some_and(|peer| peer.active);
         let (answering, silent): (Vec<&Node>, Vec<&Node>) = membership.voters().partition(answers);

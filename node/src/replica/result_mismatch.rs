@@ -11,25 +11,28 @@ use quipu_ledger::certificate::Certificate;
 
 use super::{Action, Replica};
 use crate::evidence::divergence::Divergence;
-use crate::limits::REMEMBERED_BLOCKS;
+use crate::limits::CACHED_BLOCKS;
 use crate::protocol::block::ChainBlock;
 
 /// A branch of rejected blocks, starting with one whose execution commitment differs from the local one.
 #[derive(Debug)]
 pub(super) struct Refused {
     /// The execution commitment that this node computed.
-    found: Executed,
+    computed: Executed,
     /// The rejected headers in chain order: at least one, and at most as many as the message validator caches.
     headers: Vec<(Hash, Header)>,
 }
 
 impl Refused {
-    fn of(found: Executed, first: &ChainBlock) -> Self {
+    fn new(found: Executed, first: &ChainBlock) -> Self {
         let headers = vec![(first.id().hash, first.block().header().clone())];
-        Self { found, headers }
+        Self {
+            computed: found,
+            headers,
+        }
     }
 
-    fn holds(&self, hash: Hash) -> bool {
+    fn contains(&self, hash: Hash) -> bool {
         self.headers.iter().any(|(held, _)| *held == hash)
     }
 
@@ -43,20 +46,20 @@ impl Refused {
     }
 
     /// Adds `block` if it extends the branch. The leader keeps sending blocks until its window is full.
-    fn follow(&mut self, block: &ChainBlock) {
-        if self.is_followed_by(block) && self.headers.len() < REMEMBERED_BLOCKS {
+    fn extend(&mut self, block: &ChainBlock) {
+        if self.is_followed_by(block) && self.headers.len() < CACHED_BLOCKS {
             self.headers.push((block.id().hash, block.block().header().clone()));
         }
     }
 
     /// Returns the proof that this node has diverged, if `certificate` is for a block of the branch. The certificate
     /// must already be verified.
-    fn diverges(&self, certificate: &Certificate) -> Option<Divergence> {
+    fn to_divergence(&self, certificate: &Certificate) -> Option<Divergence> {
         let certified = self.headers.iter().position(|(hash, _)| *hash == certificate.hash)?;
         let mut branch = self.headers.iter().take(certified.saturating_add(1));
         let (_, named) = branch.next()?;
         Some(Divergence {
-            found: self.found,
+            found: self.computed,
             named: named.clone(),
             above: branch.map(|(_, header)| header.clone()).collect(),
             certificate: certificate.clone(),
@@ -67,41 +70,47 @@ impl Refused {
 impl Replica {
     /// Tracks `blocks`, the first of which has a mismatching execution commitment. Does nothing if they start a new
     /// branch and the local commitment for that height is no longer retained.
-    pub(super) fn refuse_from(&mut self, blocks: &[ChainBlock]) {
+    pub(super) fn track_mismatch(&mut self, blocks: &[ChainBlock]) {
         let Some(first) = blocks.first() else { return };
-        let goes_on = |refused: &Refused| refused.holds(first.id().hash) || refused.is_followed_by(first);
-        if !self.refused.as_ref().is_some_and(goes_on) {
-            let Some(found) = self.agreement.at(first.block().header().executed.height) else {
+        let goes_on = |refused: &Refused| refused.contains(first.id().hash) || refused.is_followed_by(first);
+        if !self.mismatched.as_ref().is_some_and(goes_on) {
+            let Some(found) = self
+                .execution_quorum
+                .commitment_at(first.block().header().executed.height)
+            else {
                 return;
             };
-            self.refused = Some(Refused::of(*found, first));
+            self.mismatched = Some(Refused::new(*found, first));
         }
         // Add the rest of the append, so that the branch has no gap when the leader sends more.
-        self.refused
+        self.mismatched
             .iter_mut()
-            .for_each(|refused| blocks.iter().for_each(|block| refused.follow(block)));
+            .for_each(|refused| blocks.iter().for_each(|block| refused.extend(block)));
     }
 
     /// Extends the rejected branch with validated blocks from a leader, and checks the certificates that they carry.
-    pub(super) fn follow_refused(&mut self, blocks: &[ChainBlock], out: &mut Vec<Action>) {
+    pub(super) fn extend_mismatched_branch(&mut self, blocks: &[ChainBlock], out: &mut Vec<Action>) {
         // A different block was committed at the rejected block's height, so the leader was wrong.
-        self.refused
+        self.mismatched
             .take_if(|refused| refused.first_height() <= self.committed.height);
-        let Some(refused) = &mut self.refused else { return };
-        blocks.iter().for_each(|block| refused.follow(block));
+        let Some(refused) = &mut self.mismatched else { return };
+        blocks.iter().for_each(|block| refused.extend(block));
         for block in blocks {
             if let Some(certificate) = &block.block().body().certificate {
-                self.certified_refused(certificate, out);
+                self.halt_if_diverged(certificate, out);
             }
         }
     }
 
     /// Halts the node if a verified certificate is for a rejected block. Returns whether it is.
-    pub(super) fn certified_refused(&mut self, certificate: &Certificate, out: &mut Vec<Action>) -> bool {
-        let found = self.refused.as_ref().and_then(|refused| refused.diverges(certificate));
+    pub(super) fn halt_if_diverged(&mut self, certificate: &Certificate, out: &mut Vec<Action>) -> bool {
+        let found = self
+            .mismatched
+            .as_ref()
+            .and_then(|refused| refused.to_divergence(certificate));
         let diverged = found.is_some();
         if diverged {
-            self.refused = None;
+            self.mismatched = None;
         }
         out.extend(found.map(|found| Action::Diverged(Box::new(found))));
         diverged

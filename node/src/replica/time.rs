@@ -8,13 +8,13 @@ use quipu_ledger::block::{Header, Items};
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::membership::MembershipRecord;
 
-use super::{Action, Moment, Replica, frame};
+use super::{Action, Moment, Replica, send_control_frame};
 use crate::limits::CLOCK_INTERVAL_MS;
 use crate::protocol::peer::PeerFrame;
 
 /// How far a sole voter advances block time in a block that has no client transaction or request to confirm its clock,
 /// in milliseconds. See [`Replica::time_for`].
-const UNWITNESSED_STEP_MS: u64 = 1_000;
+const UNCONFIRMED_TIME_STEP_MS: u64 = 1_000;
 
 impl Replica {
     /// How this node's clock compares with those of the other voters.
@@ -30,13 +30,13 @@ impl Replica {
     }
 
     /// Records a peer's clock. Only voters count: a learner's wrong clock must not keep a voter from leading.
-    pub(super) fn clock_reported(&mut self, peer: Slot, time: TimeMs, now: Tick) {
+    pub(super) fn on_peer_clock(&mut self, peer: Slot, time: TimeMs, now: Tick) {
         let membership = self.chain.tip().membership();
         let mut voters = membership.voters().chain(&membership.outgoing);
         if voters.any(|voter| voter.slot == peer) {
-            self.clocks.heard(peer, time, now);
+            self.clocks.record_peer(peer, time, now);
         } else {
-            self.clocks.lost(peer);
+            self.clocks.remove_peer(peer);
         }
     }
 
@@ -46,28 +46,34 @@ impl Replica {
         // A node that lacks one of its listed keys could not build an opening block, because its own vote would not
         // count in both voter sets.
         let membership = self.chain.tip().membership();
-        let signs = self.keys.suffice(self.slot, membership);
-        let may_campaign = !self.stopping && signs && self.clocks.may_lead(membership.voters().count());
+        let signs = self.keys.has_all_keys(self.slot, membership);
+        let may_campaign = !self.stopping && signs && self.clocks.can_lead(membership.voters().count());
         if may_campaign != self.may_campaign {
             self.may_campaign = may_campaign;
-            self.feed(moment, Input::MayCampaign(may_campaign), out);
+            self.step_engine(moment, Input::MayCampaign(may_campaign), out);
         }
-        if self.clocks.hand_over_is_due(moment.now) && self.leads() {
-            self.hand_over(moment, out);
+        if self.clocks.is_transfer_due(moment.now) && self.leads() {
+            self.transfer_leadership(moment, out);
         }
         if moment.now.since(self.clock_sent) >= CLOCK_INTERVAL_MS {
             self.clock_sent = moment.now;
             for (peer, session) in &self.sessions {
-                self.tell_standing(moment, *peer, *session, out);
+                self.send_clock_and_certificate(moment, *peer, *session, out);
             }
         }
     }
 
     /// Sends a peer this node's clock and its newest certificate.
-    pub(super) fn tell_standing(&self, moment: &Moment<'_>, to: Slot, session: SessionId, out: &mut Vec<Action>) {
+    pub(super) fn send_clock_and_certificate(
+        &self,
+        moment: &Moment<'_>,
+        to: Slot,
+        session: SessionId,
+        out: &mut Vec<Action>,
+    ) {
         let time = self.clocks.to_report(moment.now);
-        out.push(frame(to, session, &PeerFrame::Clock { time }));
-        self.tell_certificate(to, session, out);
+        out.push(send_control_frame(to, session, &PeerFrame::Clock { time }));
+        self.send_certificate(to, session, out);
     }
 
     /// Returns the time for a block with transactions that is built now.
@@ -92,8 +98,8 @@ impl Replica {
         if has_witness || tip.membership().voters().nth(1).is_some() {
             return time;
         }
-        let known = self.leading.awaited_time(time).max(Some(tip.header().time));
-        time.min(known.unwrap_or(time).plus(UNWITNESSED_STEP_MS))
+        let known = self.proposer.awaited_time(time).max(Some(tip.header().time));
+        time.min(known.unwrap_or(time).plus(UNCONFIRMED_TIME_STEP_MS))
     }
 
     /// Whether a follower must refuse an uncommitted block for now, because its time is in the future. This holds for

@@ -36,25 +36,25 @@ impl Chain {
     }
 
     /// Returns the tip at the last committed block.
-    pub(super) fn settled_end(&self) -> &Arc<ChainTip> {
+    pub(super) fn committed_tip(&self) -> &Arc<ChainTip> {
         self.below.front().unwrap_or(&self.tip)
     }
 
     /// Returns the tip at block `id`, if that block is in the local chain at or above the commit height.
     pub(super) fn at(&self, id: BlockId) -> Option<&Arc<ChainTip>> {
-        let first = self.settled_end().header().height;
+        let first = self.committed_tip().header().height;
         let place = usize::try_from(id.height.get().checked_sub(first.get())?).ok()?;
         let end = self.below.get(place).unwrap_or(&self.tip);
         (end.id() == id).then_some(end)
     }
 
-    pub(super) fn appended(&mut self, tip: Arc<ChainTip>) {
+    pub(super) fn push(&mut self, tip: Arc<ChainTip>) {
         let below = std::mem::replace(&mut self.tip, tip);
         self.below.push_back(below);
     }
 
     /// Removes the tips at height `from` and above.
-    pub(super) fn truncated(&mut self, from: Height) {
+    pub(super) fn truncate(&mut self, from: Height) {
         while self.tip.header().height >= from
             && let Some(below) = self.below.pop_back()
         {
@@ -63,7 +63,7 @@ impl Chain {
     }
 
     /// Discards the tips below the commit height `height`. Committed blocks are never truncated.
-    pub(super) fn settled(&mut self, height: Height) {
+    pub(super) fn discard_below(&mut self, height: Height) {
         while self.below.front().is_some_and(|end| end.header().height < height) {
             self.below.pop_front();
         }
@@ -73,23 +73,23 @@ impl Chain {
 impl Replica {
     /// Applies the engine's appends and truncations to the replica's state. Returns the last certificate in the
     /// appended blocks.
-    pub(super) fn note_operations(&mut self, operations: &[LogOperation<ChainBlock>]) -> Option<Certificate> {
+    pub(super) fn track_log_operations(&mut self, operations: &[LogOperation<ChainBlock>]) -> Option<Certificate> {
         let mut certificate = None;
         for operation in operations {
             match operation {
                 LogOperation::Truncate { from } => {
-                    self.leading.truncated(*from);
-                    self.certifying.truncated();
-                    self.chain.truncated(*from);
+                    self.proposer.on_truncate(*from);
+                    self.certificates.on_truncate();
+                    self.chain.truncate(*from);
                 }
                 LogOperation::Append(blocks) => {
                     for block in blocks {
                         if let Some(tip) = block.tip() {
-                            self.chain.appended(Arc::clone(tip));
+                            self.chain.push(Arc::clone(tip));
                         }
                         certificate = block.block().body().certificate.as_ref().or(certificate);
                         if !block.block().transactions().is_empty() {
-                            self.leading.transactions_at(block.block().header().height);
+                            self.proposer.record_transactions_at(block.block().header().height);
                         }
                     }
                 }

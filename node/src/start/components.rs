@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::identity::Place;
 use super::load::Restart;
 use super::rollback_check::Kept;
-use super::state_sync::ARRIVAL_DIR;
+use super::state_sync::STATE_SYNC_DIR;
 use super::{Prepared, StartError, state_sync};
 use crate::api::admin::health::Running;
 use crate::api::http::{About, Http, HttpError};
@@ -29,7 +29,7 @@ use crate::config::NEXT_KEY_FILE;
 use crate::event_loop::{Hands, Runner, peer_inbound};
 use crate::evidence::Files;
 use crate::inbox::{Ended, Inbox, RunEvent};
-use crate::limits::{ADMITTED_QUEUE, EVENT_QUEUE, PEER_QUEUE, REMEMBERED_BLOCKS, SUSPICION_QUEUE};
+use crate::limits::{ADMITTED_QUEUE, CACHED_BLOCKS, EVENT_QUEUE, EVIDENCE_QUEUE, PEER_QUEUE};
 use crate::membership::{Members, Own, Roll, Standing};
 use crate::mempool::admission::{Admitted, Admitter};
 use crate::mempool::ingress::{Door, DoorLoad};
@@ -56,14 +56,14 @@ const SCRUB_DIR: &str = "scrub";
 pub(super) struct Parts {
     network: Network,
     http: Option<Http>,
-    running: Running,
+    handles: Running,
     events: Sender<RunEvent>,
-    runner: oneshot::Receiver<Result<Ended, String>>,
+    loop_exit: oneshot::Receiver<Result<Ended, String>>,
 }
 
 impl Parts {
     /// Spawns all threads and listeners. The node is active from then on.
-    pub(super) fn begin(
+    pub(super) fn start(
         prepared: &Prepared,
         place: &Place,
         store: Store,
@@ -72,12 +72,17 @@ impl Parts {
         kept: Kept,
         ticks: Ticks,
     ) -> Result<Self, StartError> {
-        let Place { node, keys, told } = place;
+        let Place {
+            node,
+            keys,
+            peer_membership: told,
+        } = place;
         let committed = Standing {
             height: restart.base.membership_height(),
             membership: Arc::clone(restart.base.membership()),
         };
-        let roll = Roll::new(own(prepared, place), committed, told.clone()).with_contacts(&prepared.config.contacts);
+        let roll =
+            Roll::new(own_keys(prepared, place), committed, told.clone()).with_contacts(&prepared.config.contacts);
         let (events, run_queue) = crossbeam_channel::bounded(EVENT_QUEUE);
         let (admitted, admitted_queue) = crossbeam_channel::bounded(ADMITTED_QUEUE);
         let inbox = Inbox {
@@ -87,55 +92,55 @@ impl Parts {
         let shared = Shared {
             members: roll.members(),
             status: Arc::new(SharedStatus::new(
-                first_status(prepared, &place.node, &restart, &kept),
+                initial_status(prepared, &place.node, &restart, &kept),
                 restart.beginning.executed_time,
             )),
-            verified: Arc::new(VerifiedMemory::with(Checkers::for_this_machine())),
-            damages: Damages::new(store.clone(), events.clone()),
+            signature_cache: Arc::new(VerifiedMemory::with(Checkers::for_this_machine())),
+            corruption: Damages::new(store.clone(), events.clone()),
             stages: Arc::new(Stages::default()),
             store,
         };
-        let (door, door_load) = shared.begin_admission(admitted, &events);
+        let (door, door_load) = shared.spawn_admission(admitted, &events);
         let (peer_events, peer_queue) = mpsc::channel(PEER_QUEUE);
         let listens = Listens {
             slot: node.slot,
             key: keys.in_use(),
             directory: roll.directory(),
         };
-        let service = shared.service(prepared, keys.in_use(), &door, &events);
+        let service = shared.client_service(prepared, keys.in_use(), &door, &events);
         let network = listens.start(prepared, peer_events, Arc::clone(&service))?;
         let http = serve_http(prepared, keys.in_use(), service)?;
         tracing::info!(node = node.name, slot = %node.slot, listen = %network.local_addr(),
             http = http.as_ref().map(|http| http.address().to_string()),
             network = %prepared.genesis.network_id(), tip = %restart.tip.id(), "node started");
 
-        let chain = Youngest::new(REMEMBERED_BLOCKS);
+        let chain = Youngest::new(CACHED_BLOCKS);
         let to_inspector = chain.clone();
         let stored = restart.blocks.into_iter();
-        let inspector = Inspector::new(node.slot, Arc::clone(&shared.verified), restart.base, stored);
+        let inspector = Inspector::new(node.slot, Arc::clone(&shared.signature_cache), restart.base, stored);
         let (inspected, stages) = (events.clone(), Arc::clone(&shared.stages));
-        let stored_chain = shared.damages.clone();
-        spawn_part("inspect", &events, move || {
+        let stored_chain = shared.corruption.clone();
+        spawn_essential("inspect", &events, move || {
             peer_inbound::run(inspector, &stored_chain, peer_queue, &chain, &inspected, &door, &stages);
         });
-        let running = shared.running(&network, &door_load, &events);
-        shared.begin_watches(prepared, &events);
-        shared.begin_history(prepared, node.slot, keys.in_use(), &events);
-        let hands = shared.begin_workers(executor, kept.file, &events, to_inspector, (network.peers(), roll));
+        let running = shared.monitoring_handles(&network, &door_load, &events);
+        shared.spawn_disk_monitors(prepared, &events);
+        shared.spawn_history_threads(prepared, node.slot, keys.in_use(), &events);
+        let hands = shared.spawn_workers(executor, kept.file, &events, to_inspector, (network.peers(), roll));
         let replica = Replica::new(restart.beginning).with_timing(prepared.extra.timing);
         let runner = spawn_loop(Runner::new(replica, ticks, hands), inbox);
         Ok(Self {
             network,
             http,
-            running,
+            handles: running,
             events,
-            runner,
+            loop_exit: runner,
         })
     }
 
     /// The handles that health checks and metrics read.
-    pub(super) fn running(&self) -> Running {
-        self.running.clone()
+    pub(super) fn handles(&self) -> Running {
+        self.handles.clone()
     }
 
     /// Serves until `stop` resolves or the event loop exits, then closes the listeners.
@@ -143,9 +148,9 @@ impl Parts {
         let Self {
             network,
             http,
-            running: _,
+            handles: _,
             events,
-            mut runner,
+            loop_exit: mut runner,
         } = self;
         let ended = tokio::select! {
             ended = &mut runner => ended,
@@ -202,7 +207,7 @@ impl Listens<'_> {
 }
 
 /// This node's slot and public keys, for the membership publisher.
-fn own(prepared: &Prepared, Place { node, keys, .. }: &Place) -> Own {
+fn own_keys(prepared: &Prepared, Place { node, keys, .. }: &Place) -> Own {
     Own {
         slot: node.slot,
         key: keys.in_use().public(),
@@ -230,18 +235,18 @@ struct Shared {
     store: Store,
     members: Members,
     status: Arc<SharedStatus>,
-    verified: Arc<VerifiedMemory>,
-    damages: Damages,
+    signature_cache: Arc<VerifiedMemory>,
+    corruption: Damages,
     stages: Arc<Stages>,
 }
 
 impl Shared {
-    fn running(&self, network: &Network, door: &DoorLoad, events: &Sender<RunEvent>) -> Running {
+    fn monitoring_handles(&self, network: &Network, door: &DoorLoad, events: &Sender<RunEvent>) -> Running {
         Running {
             store: self.store.clone(),
             status: Arc::clone(&self.status),
             stages: Arc::clone(&self.stages),
-            verified: Arc::clone(&self.verified),
+            verified: Arc::clone(&self.signature_cache),
             members: self.members.clone(),
             peers: network.peers(),
             clients: network.count_clients(),
@@ -250,23 +255,23 @@ impl Shared {
         }
     }
 
-    fn begin_admission(&self, admitted: Sender<Admitted>, events: &Sender<RunEvent>) -> (Door, DoorLoad) {
+    fn spawn_admission(&self, admitted: Sender<Admitted>, events: &Sender<RunEvent>) -> (Door, DoorLoad) {
         let (door, queue) = Door::new(self.members.clone());
         let admitter = Admitter {
             store: self.store.clone(),
             members: self.members.clone(),
             status: Arc::clone(&self.status),
-            verified: Arc::clone(&self.verified),
+            verified: Arc::clone(&self.signature_cache),
             admitted,
             stages: Arc::clone(&self.stages),
         };
-        spawn_part("admit", events, move || admitter.run(&queue));
+        spawn_essential("admit", events, move || admitter.run(&queue));
         let load = door.load();
         (door, load)
     }
 
     /// Creates the client service, which handles both QUIC and HTTP requests.
-    fn service(
+    fn client_service(
         &self,
         prepared: &Prepared,
         key: &SecretKey,
@@ -279,7 +284,7 @@ impl Shared {
             events: events.clone(),
             members: self.members.clone(),
             status: Arc::clone(&self.status),
-            damages: self.damages.clone(),
+            damages: self.corruption.clone(),
             stages: Arc::clone(&self.stages),
             backups: Backups::new(
                 &prepared.dir,
@@ -292,25 +297,25 @@ impl Shared {
     }
 
     /// Spawns the free-space monitor and, if enabled, the scrubber.
-    fn begin_watches(&self, prepared: &Prepared, events: &Sender<RunEvent>) {
+    fn spawn_disk_monitors(&self, prepared: &Prepared, events: &Sender<RunEvent>) {
         let (store, status, told) = (self.store.clone(), Arc::clone(&self.status), events.clone());
         let floor = prepared.config.min_free();
-        spawn_part("free-space", events, move || {
+        spawn_essential("free-space", events, move || {
             disk_monitor::run(&store, floor, &told, &status)
         });
         let pace = prepared.config.scrub();
         if pace.bytes_per_second == 0 {
             return;
         }
-        let (store, damages) = (self.store.clone(), self.damages.clone());
+        let (store, damages) = (self.store.clone(), self.corruption.clone());
         let scratch = prepared.dir.join(SCRUB_DIR);
-        spawn_part("scrubber", events, move || {
+        spawn_essential("scrubber", events, move || {
             scrubber::run(&store, pace, &damages, &scratch)
         });
     }
 
     /// Spawns the lag monitor, the backfiller and the pruner, each only if it is needed.
-    fn begin_history(&self, prepared: &Prepared, slot: Slot, key: &SecretKey, events: &Sender<RunEvent>) {
+    fn spawn_history_threads(&self, prepared: &Prepared, slot: Slot, key: &SecretKey, events: &Sender<RunEvent>) {
         let wanted = prepared.config.history;
         if state_sync::is_possible(prepared) {
             let watch = Watch {
@@ -319,7 +324,7 @@ impl Shared {
                 slot,
                 key: key.clone(),
                 far: wanted.snapshot_blocks,
-                mark: prepared.dir.join(ARRIVAL_DIR),
+                mark: prepared.dir.join(STATE_SYNC_DIR),
                 events: events.clone(),
             };
             spawn("behind", move || watch.run());
@@ -343,7 +348,7 @@ impl Shared {
     /// Spawns the evidence writer, log writer, executor and fetcher. The channels of the last three have no capacity of
     /// their own: they are bounded by the engine's limit on uncommitted blocks, by `EXECUTION_QUEUE_BLOCKS`, and by one
     /// request per peer.
-    fn begin_workers(
+    fn spawn_workers(
         self,
         executor: Executor,
         watermark: WatermarkFile,
@@ -355,13 +360,13 @@ impl Shared {
             store,
             members: _,
             status,
-            verified: _,
-            damages,
+            signature_cache: _,
+            corruption: damages,
             stages,
         } = self;
         let (log, log_queue) = std::sync::mpsc::channel();
         let (executions, execution_queue) = std::sync::mpsc::channel();
-        let (suspicions, suspicion_queue) = crossbeam_channel::bounded(SUSPICION_QUEUE);
+        let (suspicions, suspicion_queue) = crossbeam_channel::bounded(EVIDENCE_QUEUE);
         let (files, accused) = (Files::open(store.clone()), Arc::clone(&status));
         spawn("evidence", move || files.run(&suspicion_queue, &accused));
         let (fetcher, fetch_queue) = std::sync::mpsc::channel();
@@ -372,15 +377,15 @@ impl Shared {
             stages: Arc::clone(&stages),
         };
         let wrote = events.clone();
-        spawn_part("log-writer", events, move || writer.run(&log_queue, &wrote));
+        spawn_essential("log-writer", events, move || writer.run(&log_queue, &wrote));
         let (read, executed, shown) = (damages.clone(), events.clone(), Arc::clone(&status));
         let times = Arc::clone(&stages);
-        spawn_part("executor", events, move || {
+        spawn_essential("executor", events, move || {
             executor::run(executor, &read, &execution_queue, &executed, &shown, &times);
         });
         let (fetched, told, found) = (store.clone(), damages.clone(), events.clone());
-        spawn_part("fetcher", events, move || {
-            executor::fetch(&fetched, &told, &fetch_queue, &found);
+        spawn_essential("fetcher", events, move || {
+            executor::run_fetcher(&fetched, &told, &fetch_queue, &found);
         });
         Hands {
             log,
@@ -412,7 +417,7 @@ impl Drop for EndOf {
 }
 
 /// Spawns a thread whose exit halts the node.
-fn spawn_part(name: &'static str, events: &Sender<RunEvent>, work: impl FnOnce() + Send + 'static) {
+fn spawn_essential(name: &'static str, events: &Sender<RunEvent>, work: impl FnOnce() + Send + 'static) {
     let end = EndOf {
         name,
         events: events.clone(),
@@ -432,7 +437,7 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
     }
 }
 
-fn first_status(prepared: &Prepared, node: &Node, restart: &Restart, kept: &Kept) -> NodeStatus {
+fn initial_status(prepared: &Prepared, node: &Node, restart: &Restart, kept: &Kept) -> NodeStatus {
     let engine = restart.beginning.engine.status();
     debug_assert_ne!(engine.role, Role::Leader, "a node never starts as leader");
     NodeStatus {

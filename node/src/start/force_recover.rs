@@ -20,21 +20,21 @@ use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, Body, Items};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::{Membership, Node};
-use quipu_ledger::recovery::{RECOVERY_LEAP, Recovered, RecoveryRequest, SignedRecovery};
+use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, Recovered, RecoveryRequest, SignedRecovery};
 use quipu_ledger::rules::{self, ChainTip, Fault};
 use quipu_ledger::store::schema::VoteRecord;
 use quipu_ledger::store::{LogChange, Store};
 use tokio::task::JoinSet;
 
-use super::{Prepared, StartError, identity, load, lock, open_store, rollback_check};
+use super::{Prepared, StartError, identity, load, lock_directory, open_store, rollback_check};
 use crate::clock;
 use crate::config::{DATA_DIR, node_dir};
 use crate::membership::keyring::Keys;
-use crate::protocol::block::configuration;
+use crate::protocol::block::to_configuration;
 use crate::storage::watermark::{WATERMARK_FILE, WatermarkFile};
 
 /// Timeout of the status request to each peer.
-const ASK: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a forced recovery failed.
 #[derive(Debug, thiserror::Error)]
@@ -122,12 +122,12 @@ pub struct Survivor {
     /// The last block that the node acknowledged, if its store no longer has it.
     pub lost: Option<BlockId>,
     /// The start counter from the watermark. An old copy of the store has a lower one.
-    claimed: u64,
+    watermark_starts: u64,
     /// The newest certificate in the store.
     certificate: Option<Certificate>,
     /// The height of the first corrupt block, at which the log must be truncated.
-    cut: Option<Height>,
-    in_force: Block,
+    first_corrupt: Option<Height>,
+    membership_block: Block,
     key: SecretKey,
     store: Store,
     watermark: WatermarkFile,
@@ -140,15 +140,15 @@ impl Survivor {
     /// # Errors
     /// A [`RecoverError`], in particular if a quorum is still reachable.
     pub async fn find(prepared: &Prepared) -> Result<Self, RecoverError> {
-        let lock = lock(&prepared.dir)?;
+        let lock = lock_directory(&prepared.dir)?;
         let data = prepared.dir.join(DATA_DIR);
         if !node_dir::read_incarnation(&data).map_err(StartError::from)?.1 {
             return Err(RecoverError::NoChain);
         }
         let store = open_store(prepared, &data)?;
-        let executed = store.view().map_err(|error| broken(&store, &error))?.height();
-        let chain = load::chain(&store, executed).map_err(|error| broken(&store, &error))?;
-        let tip = load::end(&chain.base, &chain.blocks);
+        let executed = store.view().map_err(|error| store_error(&store, &error))?.height();
+        let chain = load::read_chain(&store, executed).map_err(|error| store_error(&store, &error))?;
+        let tip = load::last_tip(&chain.base, &chain.blocks);
         let height = tip.id().height;
         let member = identity::own_node(prepared, tip.membership()).cloned();
         let node = member.ok_or(RecoverError::NoMember(height))?;
@@ -159,17 +159,17 @@ impl Survivor {
             found: prepared.key.public(),
         })?;
         let in_force = store.block(tip.membership_height());
-        let in_force = in_force.map_err(|error| broken(&store, &error))?;
+        let in_force = in_force.map_err(|error| store_error(&store, &error))?;
         let (watermark, noted) = WatermarkFile::open(&prepared.dir, prepared.incarnation).map_err(StartError::from)?;
         let noted = noted.unwrap_or_default();
-        let held = noted.accepted.height <= height && rollback_check::holds(&store, noted.accepted);
+        let held = noted.accepted.height <= height && rollback_check::has_block(&store, noted.accepted);
         let survivor = Self {
-            others: ask_others(tip.membership(), &prepared.config.contacts, &node, &key).await,
-            certificate: load::certificate(&store, &tip),
+            others: probe_peers(tip.membership(), &prepared.config.contacts, &node, &key).await,
+            certificate: load::read_certificate(&store, &tip),
             lost: (!held).then_some(noted.accepted),
-            claimed: noted.start,
-            cut: chain.cut,
-            in_force: in_force.ok_or(RecoverError::NoMember(height))?,
+            watermark_starts: noted.start,
+            first_corrupt: chain.cut,
+            membership_block: in_force.ok_or(RecoverError::NoMember(height))?,
             node,
             tip,
             key,
@@ -177,15 +177,15 @@ impl Survivor {
             watermark,
             _lock: lock,
         };
-        survivor.demand_first_time(&prepared.dir)?;
-        survivor.demand_loss()?;
+        survivor.check_not_recovered_before(&prepared.dir)?;
+        survivor.check_quorum_lost()?;
         Ok(survivor)
     }
 
     /// Fails if the store predates an earlier recovery. The organisations approved losing what was lost at that time,
     /// and their approval must not be reused to discard what was written afterwards.
-    fn demand_first_time(&self, dir: &Path) -> Result<(), RecoverError> {
-        let recovered = |lost: &BlockId| lost.term >= self.tip.id().term.plus(RECOVERY_LEAP);
+    fn check_not_recovered_before(&self, dir: &Path) -> Result<(), RecoverError> {
+        let recovered = |lost: &BlockId| lost.term >= self.tip.id().term.plus(RECOVERY_TERM_JUMP);
         match self.lost.filter(recovered) {
             Some(last) => Err(RecoverError::Again {
                 last,
@@ -196,10 +196,10 @@ impl Survivor {
     }
 
     /// Fails if this node and the nodes that responded form a quorum.
-    fn demand_loss(&self) -> Result<(), RecoverError> {
-        let members = configuration(self.tip.membership());
-        let there = |slot: Slot| slot == self.node.slot || self.others.iter().any(|other| other.answers(slot));
-        if !quorum::reached(&members, there) {
+    fn check_quorum_lost(&self) -> Result<(), RecoverError> {
+        let members = to_configuration(self.tip.membership());
+        let there = |slot: Slot| slot == self.node.slot || self.others.iter().any(|other| other.is_reachable(slot));
+        if !quorum::is_quorum(&members, there) {
             return Ok(());
         }
         let voters = members.voters.union(&members.outgoing);
@@ -230,14 +230,18 @@ impl Survivor {
             expected_height: self.tip.membership_height(),
             expected_hash: self.tip.membership_hash(),
             survivor: self.node.slot,
-            learners: kept.iter().map(|name| self.follower(name)).collect::<Result<_, _>>()?,
+            learners: kept
+                .iter()
+                .map(|name| self.learner_slot(name))
+                .collect::<Result<_, _>>()?,
         };
         let approvals = Vec::new();
-        RequestFile::new(self.in_force.clone(), SignedRecovery { request, approvals }).ok_or(RecoverError::Unknown)
+        RequestFile::new(self.membership_block.clone(), SignedRecovery { request, approvals })
+            .ok_or(RecoverError::Unknown)
     }
 
     /// The slot of the named node, after checking that it can follow this node's chain.
-    fn follower(&self, name: &str) -> Result<Slot, RecoverError> {
+    fn learner_slot(&self, name: &str) -> Result<Slot, RecoverError> {
         let found = self.others.iter().find(|other| other.node.name == name);
         let Some(other) = found else {
             let others: Vec<&str> = self.others.iter().map(|other| other.node.name.as_str()).collect();
@@ -260,11 +264,11 @@ impl Survivor {
     ///
     /// # Errors
     /// If a verifier would reject the block, or the store or the watermark cannot be written.
-    pub fn go_on(mut self, request: SignedRecovery) -> Result<Recovered, RecoverError> {
-        let broken = |error: String| broken(&self.store, &error);
+    pub fn force_recover(mut self, request: SignedRecovery) -> Result<Recovered, RecoverError> {
+        let broken = |error: String| store_error(&self.store, &error);
         let vote = self.store.vote().map_err(|error| broken(error.to_string()))?;
         let starts = self.store.starts().map_err(|error| broken(error.to_string()))?;
-        let starts = starts.max(self.claimed);
+        let starts = starts.max(self.watermark_starts);
         let record = self.tip.recover(request).ok_or(RecoverError::Unknown)?;
         let body = Body {
             items: Items::Membership(Box::new(record)),
@@ -274,16 +278,16 @@ impl Survivor {
         let time = clock::wall().max(parent.time);
         // If recovery is repeated on an old copy, this node must not reuse a term in which it may have signed, because
         // that would be equivocation. Skipping one term per elapsed millisecond is enough: no election is that fast.
-        let leap = RECOVERY_LEAP.saturating_add(time.since(parent.time));
+        let leap = RECOVERY_TERM_JUMP.saturating_add(time.since(parent.time));
         let term = vote.term.max(parent.term).plus(leap);
         let header = self.tip.next(term, time, self.node.slot, parent.executed, &body);
         let block = rules::seal(header, body, &self.key).map_err(|error| broken(error.to_string()))?;
         self.tip
-            .check_among(&block, &self.store)
+            .check_with_ancestors(&block, &self.store)
             .map_err(RecoverError::Refused)?;
         let recovered = Recovered::of(&block).ok_or(RecoverError::Unknown)?;
         let accepted = block.id();
-        let cut = self.cut.map(|from| LogChange::Truncate { from });
+        let cut = self.first_corrupt.map(|from| LogChange::Truncate { from });
         let changes = cut.into_iter().chain([
             LogChange::Append(block),
             LogChange::Vote(VoteRecord { term, voted_for: None }),
@@ -313,12 +317,12 @@ impl Survivor {
 }
 
 impl Other {
-    fn answers(&self, slot: Slot) -> bool {
+    fn is_reachable(&self, slot: Slot) -> bool {
         self.node.slot == slot && self.status.is_some()
     }
 }
 
-fn broken(store: &Store, error: &impl ToString) -> RecoverError {
+fn store_error(store: &Store, error: &impl ToString) -> RecoverError {
     RecoverError::Start(StartError::Store {
         data: store.dir().to_owned(),
         message: error.to_string(),
@@ -326,13 +330,13 @@ fn broken(store: &Store, error: &impl ToString) -> RecoverError {
 }
 
 /// Requests the status of all other nodes in `membership`, concurrently.
-async fn ask_others(membership: &Membership, contacts: &[Contact], own: &Node, key: &SecretKey) -> Vec<Other> {
+async fn probe_peers(membership: &Membership, contacts: &[Contact], own: &Node, key: &SecretKey) -> Vec<Other> {
     let mut asked = JoinSet::new();
     let mut slots = vec![own.slot];
     for node in membership.outgoing.iter().chain(&membership.nodes) {
         if !slots.contains(&node.slot) {
             slots.push(node.slot);
-            asked.spawn(ask(node.clone(), contacts.to_vec(), key.clone()));
+            asked.spawn(probe_peer(node.clone(), contacts.to_vec(), key.clone()));
         }
     }
     let mut others = asked.join_all().await;
@@ -340,12 +344,12 @@ async fn ask_others(membership: &Membership, contacts: &[Contact], own: &Node, k
     others
 }
 
-async fn ask(node: Node, contacts: Vec<Contact>, key: SecretKey) -> Other {
+async fn probe_peer(node: Node, contacts: Vec<Contact>, key: SecretKey) -> Other {
     let mut status = None;
     if let Ok(client) = Client::with_contacts(vec![Endpoint::from(&node)], &contacts, &key, ClientSettings::default()) {
         // A slow resolver must not make a running node look lost.
         client.resolve_names().await;
-        if let Ok(Answer::Status(answer)) = client.call(Call::Status, ASK).await {
+        if let Ok(Answer::Status(answer)) = client.call(Call::Status, STATUS_TIMEOUT).await {
             status = Some(answer).filter(|answer| answer.slot == node.slot);
         }
         client.close().await;

@@ -21,9 +21,9 @@ use crate::membership::Standing;
 use crate::membership::keyring::Keys;
 
 /// Timeout of each request to the peers.
-const ASK: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between attempts while no peer knows this node.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This node's membership record and keys.
 pub(super) struct Place {
@@ -32,15 +32,15 @@ pub(super) struct Place {
     /// The node's keys. The one in use is the one in `node`.
     pub(super) keys: Keys,
     /// The membership reported by peers, if it is newer than the one in the local chain.
-    pub(super) told: Option<Standing>,
+    pub(super) peer_membership: Option<Standing>,
 }
 
 /// This node's status according to the local chain.
 enum Own {
-    Named(Node),
+    Listed(Node),
     /// The node was removed by the committed block at this height.
     Removed(Height),
-    NeverNamed,
+    NeverListed,
 }
 
 /// Finds the node's identity. If the node is not a member yet, waits until it has been added.
@@ -49,11 +49,11 @@ pub(super) async fn find(prepared: &Prepared, store: &Store) -> Result<Place, St
         data: store.dir().to_owned(),
         message: error.to_string(),
     };
-    let known = standing(store, store.tip().height).map_err(failed)?;
-    let own = match look(prepared, store).map_err(failed)? {
+    let known = membership_at(store, store.tip().height).map_err(failed)?;
+    let own = match search_local_chain(prepared, store).map_err(failed)? {
         Own::Removed(height) => return Err(StartError::Removed { height }),
-        Own::Named(node) => Some(node),
-        Own::NeverNamed => None,
+        Own::Listed(node) => Some(node),
+        Own::NeverListed => None,
     };
     let next = prepared.next_key.as_ref();
     if let Some(node) = own
@@ -63,7 +63,7 @@ pub(super) async fn find(prepared: &Prepared, store: &Store) -> Result<Place, St
         if next.is_some() {
             node_dir::adopt_next_key(&prepared.dir)?;
         }
-        return here(prepared, node, None);
+        return with_local_keys(prepared, node, None);
     }
     // Try the next key first: once a rotation has completed, peers accept only that one.
     let keys = || next.into_iter().chain([&prepared.key]);
@@ -71,26 +71,26 @@ pub(super) async fn find(prepared: &Prepared, store: &Store) -> Result<Place, St
     let mut said = false;
     loop {
         for key in keys() {
-            if let Some(told) = ask(prepared, in_force.as_ref(), key).await
+            if let Some(told) = fetch_membership(prepared, in_force.as_ref(), key).await
                 && let Some(node) = own_node(prepared, &told.membership).cloned()
             {
-                return here(prepared, node, Some(told).filter(|told| told.height > known.height));
+                return with_local_keys(prepared, node, Some(told).filter(|told| told.height > known.height));
             }
         }
         if let Some(node) = own {
-            return here(prepared, node, None);
+            return with_local_keys(prepared, node, None);
         }
         if !std::mem::replace(&mut said, true) {
             tracing::warn!(incarnation = %prepared.incarnation,
                 "no reachable peer knows this node; waiting for it to be added. Run `quipu node add` with \
                  its public file");
         }
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Builds the identity for `node`. Fails unless one of the local keys is the key in that record.
-fn here(prepared: &Prepared, node: Node, told: Option<Standing>) -> Result<Place, StartError> {
+fn with_local_keys(prepared: &Prepared, node: Node, told: Option<Standing>) -> Result<Place, StartError> {
     let Prepared { key, next_key, .. } = prepared;
     let (in_use, next) = match next_key {
         Some(next) if next.public() == node.key => (next, Some(key)),
@@ -104,7 +104,11 @@ fn here(prepared: &Prepared, node: Node, told: Option<Standing>) -> Result<Place
             found: key.public(),
         });
     }
-    Ok(Place { node, keys, told })
+    Ok(Place {
+        node,
+        keys,
+        peer_membership: told,
+    })
 }
 
 /// The record with this data directory's incarnation. In a joint membership the outgoing record is preferred, because
@@ -115,14 +119,14 @@ pub(super) fn own_node<'m>(prepared: &Prepared, membership: &'m Membership) -> O
 }
 
 /// Searches the local chain's membership blocks, newest first, for one that lists this node.
-fn look(prepared: &Prepared, store: &Store) -> Result<Own, StoreError> {
+fn search_local_chain(prepared: &Prepared, store: &Store) -> Result<Own, StoreError> {
     let committed = store.commit_hint()?;
     let mut removed = None;
     let mut at = store.tip().height;
     loop {
-        let standing = standing(store, at)?;
+        let standing = membership_at(store, at)?;
         if let Some(node) = own_node(prepared, &standing.membership) {
-            return Ok(removed.map_or_else(|| Own::Named(node.clone()), Own::Removed));
+            return Ok(removed.map_or_else(|| Own::Listed(node.clone()), Own::Removed));
         }
         // An uncommitted removal may still be truncated, so the node remains a member until it commits.
         if standing.height <= committed {
@@ -130,13 +134,13 @@ fn look(prepared: &Prepared, store: &Store) -> Result<Own, StoreError> {
         }
         match standing.height.previous() {
             Some(below) => at = below,
-            None => return Ok(Own::NeverNamed),
+            None => return Ok(Own::NeverListed),
         }
     }
 }
 
 /// The membership in force at a height of the stored chain.
-pub(super) fn standing(store: &Store, at: Height) -> Result<Standing, StoreError> {
+pub(super) fn membership_at(store: &Store, at: Height) -> Result<Standing, StoreError> {
     let height = store.header(at)?.map_or(Height::ZERO, |header| header.membership);
     let damage = BlockDamage::NoMembership;
     let block = store.block(height)?;
@@ -147,16 +151,16 @@ pub(super) fn standing(store: &Store, at: Height) -> Result<Standing, StoreError
 }
 
 /// Asks the peers for the membership at their last executed block. Returns `None` if none accepts `key` and responds.
-async fn ask(prepared: &Prepared, in_force: Option<&Block>, key: &SecretKey) -> Option<Standing> {
-    let network = KnownNetwork::new(prepared.genesis.block()).trusting(in_force?.clone());
+async fn fetch_membership(prepared: &Prepared, in_force: Option<&Block>, key: &SecretKey) -> Option<Standing> {
+    let network = KnownNetwork::new(prepared.genesis.block()).with_trusted_membership(in_force?.clone());
     let network = network
         .with_contacts(&prepared.config.contacts)
         .without(prepared.incarnation);
     let client = Client::for_network(network, key, ClientSettings::default()).ok()?;
     let asked = async {
-        let last = block(&client, None).await?;
+        let last = fetch_block(&client, None).await?;
         let height = last.header().membership;
-        let carrier = block(&client, Some(height)).await?;
+        let carrier = fetch_block(&client, Some(height)).await?;
         let membership = Arc::new(carrier.membership()?.clone());
         Some(Standing { height, membership })
     };
@@ -165,8 +169,8 @@ async fn ask(prepared: &Prepared, in_force: Option<&Block>, key: &SecretKey) -> 
     told
 }
 
-async fn block(client: &Client, height: Option<Height>) -> Option<Block> {
-    match client.call(Call::Block { height }, ASK).await {
+async fn fetch_block(client: &Client, height: Option<Height>) -> Option<Block> {
+    match client.call(Call::Block { height }, REQUEST_TIMEOUT).await {
         Ok(Answer::Block { block, .. }) => Block::decode(&block?).ok(),
         _ => None,
     }

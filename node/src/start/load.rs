@@ -23,7 +23,7 @@ use quipu_ledger::store::schema::PromiseRecord;
 use quipu_ledger::store::{Store, StoreError};
 
 use crate::membership::keyring::Keys;
-use crate::protocol::block::{ChainBlock, configuration};
+use crate::protocol::block::{ChainBlock, to_configuration};
 use crate::replica::Beginning;
 
 /// The storage reads that startup needs. Heights above the tip read as `None`.
@@ -94,40 +94,40 @@ pub fn read<S: Stored>(
     now: Tick,
     entropy: &mut dyn Entropy,
 ) -> Result<Restart, String> {
-    let Chain { base, blocks, cut } = chain(stored, executed.height)?;
-    let lacking = if goes_on_alone(start, &base) {
+    let Chain { base, blocks, cut } = read_chain(stored, executed.height)?;
+    let lacking = if has_accepted_loss(start, &base) {
         None
     } else {
-        words(lacking(stored, cut))?
+        stringify_error(recovery_target(stored, cut))?
     };
-    let tip = end(&base, &blocks);
+    let tip = last_tip(&base, &blocks);
     let restored = Restored {
         slot: start.node.slot,
         incarnation: start.node.incarnation,
-        starts: words(stored.starts())?,
-        vote: words(stored.vote())?,
-        terms: words(stored.terms())?,
+        starts: stringify_error(stored.starts())?,
+        vote: stringify_error(stored.vote())?,
+        terms: stringify_error(stored.terms())?,
         base: base.id(),
         blocks: blocks.clone(),
         commit_hint: base.id().height,
-        configuration: (base.membership_height(), configuration(base.membership())),
-        promises: words(stored.promises())?,
+        configuration: (base.membership_height(), to_configuration(base.membership())),
+        promises: stringify_error(stored.promises())?,
         watermark: start.watermark,
         recovering: lacking,
-        signed: words(stored.signed())?,
+        signed: stringify_error(stored.signed())?,
         // A removed node never gets here: the identity check fails first.
         retired: None,
     };
     let engine = Raft::new(start.settings, restored, RaftRules, now, entropy);
-    let header = words(stored.header(executed.height))?.ok_or("the executed block is missing")?;
+    let header = stringify_error(stored.header(executed.height))?.ok_or("the executed block is missing")?;
     let beginning = Beginning {
         slot: start.node.slot,
         keys: start.keys.clone(),
         engine: Box::new(engine),
         last_transactions: last_transactions(stored, &tip),
-        certificate: certificate(stored, &tip),
+        certificate: read_certificate(stored, &tip),
         base: Arc::clone(&base),
-        executed: words(quadruples(stored, base.header().executed.height, executed))?,
+        executed: stringify_error(read_commitments(stored, base.header().executed.height, executed))?,
         executed_time: header.time,
     };
     Ok(Restart {
@@ -151,9 +151,11 @@ pub(super) struct Chain {
 }
 
 /// Reads the committed tip and the blocks above it. `executed` is the last executed height.
-pub(super) fn chain<S: Stored>(stored: &S, executed: Height) -> Result<Chain, String> {
+pub(super) fn read_chain<S: Stored>(stored: &S, executed: Height) -> Result<Chain, String> {
     // An executed block is committed, even if the stored commit hint is older.
-    let committed = words(stored.commit_hint())?.max(executed).min(stored.tip().height);
+    let committed = stringify_error(stored.commit_hint())?
+        .max(executed)
+        .min(stored.tip().height);
     // If a header between the executed and the committed height is corrupt, fall back to the executed height.
     let base = chain_tip(stored, committed).or_else(|_| chain_tip(stored, executed))?;
     let base = Arc::new(base);
@@ -162,14 +164,14 @@ pub(super) fn chain<S: Stored>(stored: &S, executed: Height) -> Result<Chain, St
 }
 
 /// The tip of the chain formed by `blocks` on top of `base`.
-pub(super) fn end(base: &Arc<ChainTip>, blocks: &[ChainBlock]) -> Arc<ChainTip> {
+pub(super) fn last_tip(base: &Arc<ChainTip>, blocks: &[ChainBlock]) -> Arc<ChainTip> {
     let last = blocks.last().and_then(ChainBlock::tip);
     Arc::clone(last.unwrap_or(base))
 }
 
 /// The target of amnesia recovery: the highest of an unfinished earlier target, the tip of a corrupt log, and a block
 /// that RocksDB dropped on opening. Such blocks may have been acknowledged, and the watermark may not cover them yet.
-fn lacking<S: Stored>(stored: &S, cut: Option<Height>) -> Result<Option<BlockId>, S::Error> {
+fn recovery_target<S: Stored>(stored: &S, cut: Option<Height>) -> Result<Option<BlockId>, S::Error> {
     let known = stored.recovering()?;
     let end = cut.map(|_| stored.tip());
     let gone = if stored.cut_at_opening() {
@@ -187,21 +189,21 @@ fn lacking<S: Stored>(stored: &S, cut: Option<Height>) -> Result<Option<BlockId>
 }
 
 /// Whether this node is the only voter and the operator has removed the watermark file to accept lost writes.
-fn goes_on_alone(start: &Start<'_>, base: &ChainTip) -> bool {
+fn has_accepted_loss(start: &Start<'_>, base: &ChainTip) -> bool {
     let mut voters = base.membership().voters();
     start.watermark.is_none() && voters.all(|voter| voter.slot == start.node.slot)
 }
 
-fn words<T, E: Display>(read: Result<T, E>) -> Result<T, String> {
+fn stringify_error<T, E: Display>(read: Result<T, E>) -> Result<T, String> {
     read.map_err(|error| error.to_string())
 }
 
 /// The chain up to `height`, from the stored headers.
 fn chain_tip<S: Stored>(stored: &S, height: Height) -> Result<ChainTip, String> {
-    let header = words(stored.header(height))?.ok_or("a header is missing")?;
+    let header = stringify_error(stored.header(height))?.ok_or("a header is missing")?;
     let hash = header.hash();
-    let frontier = words(stored.frontier_to(height))?;
-    let in_force: Block = words(stored.block(header.membership))?.ok_or("the membership block is missing")?;
+    let frontier = stringify_error(stored.frontier_to(height))?;
+    let in_force: Block = stringify_error(stored.block(header.membership))?.ok_or("the membership block is missing")?;
     ChainTip::restore(header, hash, frontier, &in_force).map_err(|fault| fault.to_string())
 }
 
@@ -235,7 +237,11 @@ fn blocks_above<S: Stored>(stored: &S, base: &Arc<ChainTip>) -> Result<(Vec<Chai
 }
 
 /// The local execution commitments from `from` to the executed height. Uncommitted blocks may reference them.
-fn quadruples<S: Stored>(stored: &S, from: Height, executed: Executed) -> Result<BTreeMap<Height, Executed>, S::Error> {
+fn read_commitments<S: Stored>(
+    stored: &S,
+    from: Height,
+    executed: Executed,
+) -> Result<BTreeMap<Height, Executed>, S::Error> {
     let mut quadruples = BTreeMap::from([(executed.height, executed)]);
     let mut height = from.min(executed.height);
     while height < executed.height {
@@ -262,7 +268,7 @@ fn last_transactions<S: Stored>(stored: &S, tip: &ChainTip) -> Height {
 }
 
 /// The newest certificate, if its block is in this chain. An unreadable one is ignored, as the next will replace it.
-pub(super) fn certificate<S: Stored>(stored: &S, tip: &ChainTip) -> Option<Certificate> {
+pub(super) fn read_certificate<S: Stored>(stored: &S, tip: &ChainTip) -> Option<Certificate> {
     let newest = stored.newest_certificate().ok().flatten()?;
     let header = stored.header(newest.height).ok().flatten();
     let here = newest.height <= tip.id().height && header.is_some_and(|header| header.hash() == newest.hash);
@@ -277,7 +283,7 @@ impl Stored for Store {
     }
 
     fn cut_at_opening(&self) -> bool {
-        self.cut_at_opening()
+        self.had_corrupt_tail()
     }
 
     fn commit_hint(&self) -> Result<Height, StoreError> {
@@ -299,7 +305,7 @@ impl Stored for Store {
             accepted: kept.accepted,
             accepted_in: kept.accepted_in,
         };
-        let kept = self.promises()?;
+        let kept = self.peer_watermarks()?;
         Ok(kept.into_iter().map(|(slot, kept)| (slot, promise(kept))).collect())
     }
 
@@ -340,6 +346,6 @@ impl Stored for Store {
     }
 
     fn may_pass(error: &StoreError) -> bool {
-        error.may_pass()
+        error.is_transient()
     }
 }

@@ -97,7 +97,7 @@ impl Reloader {
             (&operations, &credentials.operations),
         ] {
             if let (Some(settings), Some(credentials)) = (settings, credentials) {
-                let load = |tls: &Tls| http::acceptor(dir, tls);
+                let load = |tls: &Tls| http::load_tls_acceptor(dir, tls);
                 let tls: Option<TlsAcceptor> = settings.tls.as_ref().map(load).transpose()?;
                 updates.push((credentials, tls, &settings.tokens));
             }
@@ -107,7 +107,7 @@ impl Reloader {
         for (credentials, tls, tokens) in updates {
             credentials.replace(tls, tokens);
         }
-        if credentials.http.as_ref().is_some_and(Credentials::refuses_everyone) {
+        if credentials.http.as_ref().is_some_and(Credentials::is_locked_out) {
             tracing::warn!("[http] has no tokens left: the API refuses every caller, but a restart would open it");
         }
         if config != file || extra != started.1 {

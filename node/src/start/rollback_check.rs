@@ -18,7 +18,7 @@ use super::{Prepared, StartError};
 use crate::storage::watermark::{WATERMARK_FILE, WatermarkFile};
 
 /// The subdirectory for RocksDB's text log during the read-only inspection.
-const LOOK_DIR: &str = "look";
+const INSPECTION_DIR: &str = "look";
 
 /// Inspects a sole voter's store for lost blocks, without writing to it.
 ///
@@ -27,14 +27,14 @@ const LOOK_DIR: &str = "look";
 ///
 /// # Errors
 /// [`StartError::LostBlocks`] if the store lacks the block in the watermark, or the end of its log is corrupt.
-pub(super) fn look_before_opening(prepared: &Prepared, data: &Path) -> Result<(), StartError> {
+pub(super) fn check_before_opening(prepared: &Prepared, data: &Path) -> Result<(), StartError> {
     // A network that has shrunk to one voter is recognised only once the store is open. `compare` covers that case.
-    if !is_alone(prepared, prepared.genesis.membership()) || !prepared.dir.join(WATERMARK_FILE).exists() {
+    if !is_sole_voter(prepared, prepared.genesis.membership()) || !prepared.dir.join(WATERMARK_FILE).exists() {
         return Ok(());
     }
     let (_, watermark) = WatermarkFile::open(&prepared.dir, prepared.incarnation)?;
     let accepted = watermark.unwrap_or_default().accepted;
-    let look = prepared.dir.join(LOOK_DIR);
+    let look = prepared.dir.join(INSPECTION_DIR);
     let failed = |source| StartError::File {
         path: look.clone(),
         source,
@@ -45,10 +45,10 @@ pub(super) fn look_before_opening(prepared: &Prepared, data: &Path) -> Result<()
         message,
     };
     let store = Store::open_read_only(data, &look).map_err(|error| wrong(error.to_string()))?;
-    let last = last_sound(&store).map_err(|error| wrong(error.to_string()))?;
+    let last = last_readable_height(&store).map_err(|error| wrong(error.to_string()))?;
     // The watermark may be older than the tip, so the log must also be intact up to its end.
-    let whole = last == store.tip().height && !store.cut_at_opening();
-    let there = whole && accepted.height <= last && holds(&store, accepted);
+    let whole = last == store.tip().height && !store.had_corrupt_tail();
+    let there = whole && accepted.height <= last && has_block(&store, accepted);
     drop(store);
     fs::remove_dir_all(&look).map_err(failed)?;
     if there {
@@ -59,7 +59,7 @@ pub(super) fn look_before_opening(prepared: &Prepared, data: &Path) -> Result<()
 }
 
 /// The height up to which all blocks above the executed height can be read.
-fn last_sound(store: &Store) -> Result<Height, StoreError> {
+fn last_readable_height(store: &Store) -> Result<Height, StoreError> {
     let mut last = store.view()?.height();
     while last < store.tip().height {
         match store.block(last.next()) {
@@ -72,7 +72,7 @@ fn last_sound(store: &Store) -> Result<Height, StoreError> {
 }
 
 /// Whether `membership` has no voter other than this node.
-fn is_alone(prepared: &Prepared, membership: &Membership) -> bool {
+fn is_sole_voter(prepared: &Prepared, membership: &Membership) -> bool {
     let mut voters = membership.voters();
     voters.all(|voter| voter.incarnation == prepared.incarnation)
 }
@@ -128,7 +128,7 @@ impl Kept {
         };
         let noted = self.watermark.unwrap_or_default();
         let vote = store.vote().map_err(failed)?;
-        let held = noted.accepted.height <= tip.height && holds(store, noted.accepted);
+        let held = noted.accepted.height <= tip.height && has_block(store, noted.accepted);
         let older = noted.start > starts || noted.vote > vote.term;
         self.lost = (!held).then_some(noted.accepted).or(restart.lacking);
         if held && !older && restart.cut.is_none() && restart.lacking.is_none() {
@@ -142,7 +142,7 @@ impl Kept {
             .max(lacking)
             .since(tip.height);
         // By removing the watermark file, the operator has chosen to continue without the lost blocks.
-        if is_alone(prepared, restart.tip.membership()) && self.watermark.is_some() {
+        if is_sole_voter(prepared, restart.tip.membership()) && self.watermark.is_some() {
             return Err(lost_blocks(prepared, store.dir(), tip.height, missing));
         }
         tracing::error!(%tip, promised = %noted.accepted, promised_term = %noted.vote, term = %vote.term, missing,
@@ -154,6 +154,6 @@ impl Kept {
 }
 
 /// Whether the store has the block `id`. An unreadable header counts as present.
-pub(super) fn holds(store: &Store, id: BlockId) -> bool {
+pub(super) fn has_block(store: &Store, id: BlockId) -> bool {
     id.height == Height::ZERO || !matches!(store.block_id(id.height), Ok(found) if found != Some(id))
 }

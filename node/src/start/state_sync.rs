@@ -38,21 +38,21 @@ use crate::telemetry::status::SharedStatus;
 mod tests;
 
 /// The subdirectory of the node directory that holds the download.
-pub(super) const ARRIVAL_DIR: &str = "arrival";
+pub(super) const STATE_SYNC_DIR: &str = "arrival";
 /// If no peer reports its height within this time, the node starts without state sync.
-const SILENCE: Duration = Duration::from_secs(10);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 /// If no data arrives for this long, the node abandons state sync.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Replaces `PROGRESS_TIMEOUT` once a peer has said that it is still creating its snapshot.
-const LONG_PATIENCE: Duration = Duration::from_secs(900);
+const SNAPSHOT_CREATION_TIMEOUT: Duration = Duration::from_secs(900);
 /// If a manifest was received but no data follows for this long, another peer's snapshot is tried.
-const STALE: Duration = Duration::from_secs(20);
+const STALLED_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause before a request or check is repeated.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum wait for the UDP port to be released.
-const RELEASE: Duration = Duration::from_secs(5);
+const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between progress messages in the log.
-const TELL: Duration = Duration::from_secs(10);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs state sync if it is needed. Returns the store to start with: `store`, or the one built from a snapshot.
 ///
@@ -60,31 +60,31 @@ const TELL: Duration = Duration::from_secs(10);
 /// If the certified chain conflicts with a block that this node has committed, or the node's own store, socket or sync
 /// thread fails.
 pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Result<Store, StartError> {
-    let dir = prepared.dir.join(ARRIVAL_DIR);
+    let dir = prepared.dir.join(STATE_SYNC_DIR);
     // A node that found its identity in its own chain has run before. It skips state sync, unless the lag monitor or an
     // earlier attempt has left the sync directory.
-    if !is_possible(prepared) || (place.told.is_none() && !dir.exists()) {
+    if !is_possible(prepared) || (place.peer_membership.is_none() && !dir.exists()) {
         return Ok(store);
     }
     let failed = |message: String| StartError::Store {
         data: store.dir().to_owned(),
         message,
     };
-    let own = identity::standing(&store, store.tip().height).map_err(|error| failed(error.to_string()))?;
-    let known = place.told.as_ref().unwrap_or(&own);
-    let status = Arc::new(syncing_service::status(prepared, place, &store));
-    let answers = syncing_service::answer(prepared, place, &own, Arc::clone(&status))?;
+    let own = identity::membership_at(&store, store.tip().height).map_err(|error| failed(error.to_string()))?;
+    let known = place.peer_membership.as_ref().unwrap_or(&own);
+    let status = Arc::new(syncing_service::joining_status(prepared, place, &store));
+    let answers = syncing_service::serve_status(prepared, place, &own, Arc::clone(&status))?;
     let stop = StopOnDrop(Arc::default());
     let job = Job {
         dir: dir.clone(),
         data: prepared.dir.join(DATA_DIR),
         settings: prepared.config.store(),
         threads: prepared.config.execution.threads,
-        behind: prepared.config.history.snapshot_blocks,
-        certified: known.membership.parameters.certificates,
+        min_lag: prepared.config.history.snapshot_blocks,
+        has_certificates: known.membership.parameters.certificates,
         status,
         stop: Arc::clone(&stop.0),
-        floor: prepared.config.min_free(),
+        min_free: prepared.config.min_free(),
     };
     let (membership, slot, key) = (
         Arc::clone(&known.membership),
@@ -108,7 +108,7 @@ pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Res
         .await
         .map_err(|_| StartError::Halted("the state-sync thread exited unexpectedly; see the log".to_owned()));
     answers.close(CloseCode::Stopping).await;
-    released(prepared.config.listen).await;
+    wait_for_port(prepared.config.listen).await;
     let data = prepared.dir.join(DATA_DIR);
     match store? {
         Ok(Some(store)) => return Ok(store),
@@ -120,7 +120,7 @@ pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Res
         // The node's own store is intact. Delete the failed download, which may have filled the disk.
         Err(error) => {
             tracing::error!(%error, "state sync failed; catching up by replication instead");
-            empty(&dir);
+            clear_download(&dir);
         }
     }
     super::open_store(prepared, &data)
@@ -128,15 +128,15 @@ pub(super) async fn run(prepared: &Prepared, place: &Place, store: Store) -> Res
 
 /// Waits until `address` can be bound. The status-only listener releases it shortly after it is closed, and the node's
 /// real listener needs it next.
-async fn released(address: SocketAddr) {
+async fn wait_for_port(address: SocketAddr) {
     let begun = Instant::now();
-    while quic::bind(address).is_err() && begun.elapsed() < RELEASE {
-        tokio::time::sleep(PAUSE).await;
+    while quic::bind(address).is_err() && begun.elapsed() < PORT_RELEASE_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Deletes the downloaded data. The empty directory stays, as a record that state sync was tried.
-fn empty(dir: &Path) {
+fn clear_download(dir: &Path) {
     if let Err(error) = std::fs::remove_dir_all(dir).and_then(|()| std::fs::create_dir(dir)) {
         tracing::warn!(dir = %dir.display(), %error, "cannot remove the state-sync download");
     }
@@ -169,33 +169,33 @@ struct Job {
     settings: StoreOptions,
     threads: usize,
     /// The lag, in blocks, from which a snapshot is preferred to replication.
-    behind: u64,
+    min_lag: u64,
     /// Whether the network has certificates enabled. A snapshot cannot be verified without them.
-    certified: bool,
+    has_certificates: bool,
     status: Arc<SharedStatus>,
     stop: Arc<AtomicBool>,
     /// Minimum free disk space that must remain, in bytes.
-    floor: u64,
+    min_free: u64,
 }
 
 /// The timers of a download.
 struct Pace {
     /// When progress was last logged. The next two fields are when data last arrived, and when a peer last sent a
     /// manifest or said that it is not ready.
-    told: Instant,
-    moved: Instant,
-    promised: Instant,
+    logged_at: Instant,
+    progressed_at: Instant,
+    offered_at: Instant,
     /// How long the download may go without data.
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Pace {
-    const fn begin(now: Instant) -> Self {
+    const fn new(now: Instant) -> Self {
         Self {
-            told: now,
-            moved: now,
-            promised: now,
-            patience: PATIENCE,
+            logged_at: now,
+            progressed_at: now,
+            offered_at: now,
+            timeout: PROGRESS_TIMEOUT,
         }
     }
 }
@@ -203,11 +203,11 @@ impl Pace {
 /// The outcome of one sync request.
 enum Came {
     /// A chunk, or a batch of headers or blocks, was received.
-    Piece,
+    Data,
     /// A manifest was received. This is not progress, because the peer may never deliver the chunks.
-    Promise,
+    Manifest,
     /// The peer is not ready yet.
-    Later,
+    NotReady,
     Nothing,
 }
 
@@ -216,19 +216,19 @@ impl Job {
     /// it on disk.
     fn run<O: Outside>(self, own: Store, mut suppliers: Suppliers<O>) -> Result<Option<Store>, ArrivalError> {
         let executed = own.view()?.height();
-        let Some(newest) = self.newest(&suppliers) else {
+        let Some(newest) = self.wait_for_peer_height(&suppliers) else {
             if !self.stop.load(Ordering::Relaxed) {
                 tracing::warn!("no peer reported its height; starting without state sync");
                 let _none_there = std::fs::remove_dir_all(&self.dir);
             }
             return Ok(Some(own));
         };
-        let far = newest.since(executed) >= self.behind;
+        let far = newest.since(executed) >= self.min_lag;
         if !far && (newest <= executed || !suppliers.is_pruned(executed.next())) {
             let _none_there = std::fs::remove_dir_all(&self.dir);
             return Ok(Some(own));
         }
-        if !self.certified {
+        if !self.has_certificates {
             tracing::warn!(
                 "state sync needs certificates, which this network has disabled; catching up by replication"
             );
@@ -237,7 +237,7 @@ impl Job {
         tracing::info!(%executed, %newest, "node is far behind; downloading a state snapshot");
         // Lower the priority only now. The connections' thread would otherwise inherit it, and miss its deadlines on a
         // busy machine.
-        crate::priority::be_least_urgent();
+        crate::priority::lower_thread_priority();
         let arrival = Arrival::open(&self.dir, &own, &self.settings)?;
         let Some(arrival) = self.fetch(arrival, &own, &mut suppliers)? else {
             return Ok(Some(own));
@@ -251,17 +251,19 @@ impl Job {
 
     /// The highest executed height that a peer reports. Retries for up to `STATUS_TIMEOUT`, because silence does not
     /// mean that no peer is ahead.
-    fn newest<O: Outside>(&self, suppliers: &Suppliers<O>) -> Option<Height> {
-        let outside = suppliers.outside();
+    fn wait_for_peer_height<O: Outside>(&self, suppliers: &Suppliers<O>) -> Option<Height> {
+        let outside = suppliers.environment();
         let begun = outside.now();
         loop {
             // Ignore peers at height 0: they are new too.
-            let newest = suppliers.newest().filter(|newest| *newest > Height::ZERO);
+            let newest = suppliers
+                .highest_reported_height()
+                .filter(|newest| *newest > Height::ZERO);
             let waited = outside.now().saturating_duration_since(begun);
-            if newest.is_some() || waited >= SILENCE || self.stop.load(Ordering::Relaxed) {
+            if newest.is_some() || waited >= STATUS_TIMEOUT || self.stop.load(Ordering::Relaxed) {
                 return newest;
             }
-            outside.rest(PAUSE);
+            outside.rest(POLL_INTERVAL);
         }
     }
 
@@ -273,16 +275,16 @@ impl Job {
         own: &Store,
         suppliers: &mut Suppliers<O>,
     ) -> Result<Option<Arrival>, ArrivalError> {
-        let mut pace = Pace::begin(suppliers.outside().now());
+        let mut pace = Pace::new(suppliers.environment().now());
         let mut giver = None;
         loop {
             if self.stop.load(Ordering::Relaxed) {
                 return Ok(None);
             }
-            let now = suppliers.outside().now();
+            let now = suppliers.environment().now();
             let Some(next) = suppliers
-                .turn()
-                .filter(|_| now.saturating_duration_since(pace.moved) < pace.patience)
+                .current_key()
+                .filter(|_| now.saturating_duration_since(pace.progressed_at) < pace.timeout)
             else {
                 tracing::error!("no peer supplied the rest of the snapshot; catching up by replication instead");
                 return Ok(None);
@@ -292,8 +294,8 @@ impl Job {
                 arrival.forget_pending();
             }
             let wanted = arrival.wanted()?;
-            self.tell(&arrival, &wanted, &mut pace.told, now);
-            if self.gives_up_image(&mut arrival, &wanted, suppliers, &mut pace)? {
+            self.report_progress(&arrival, &wanted, &mut pace.logged_at, now);
+            if self.abandon_unusable_snapshot(&mut arrival, &wanted, suppliers, &mut pace)? {
                 continue;
             }
             if wanted == Wanted::Nothing {
@@ -301,35 +303,35 @@ impl Job {
                 arrival = match arrival.assemble(own, &self.settings, workers)? {
                     Assembled::Whole(arrival) => return Ok(Some(arrival)),
                     Assembled::Deceived(arrival, signed, deceit) => {
-                        suppliers.blame(&deceit, signed.signer);
+                        suppliers.ban_for_invalid_data(&deceit, signed.signer);
                         if matches!(deceit, Deceit::State(_)) {
-                            self.keep_evidence(&signed, suppliers);
+                            self.save_evidence(&signed, suppliers);
                         }
                         arrival
                     }
                 };
                 continue;
             }
-            let came = ask(&mut arrival, wanted, next, suppliers);
-            let now = suppliers.outside().now();
+            let came = fetch_next(&mut arrival, wanted, next, suppliers);
+            let now = suppliers.environment().now();
             match came {
-                Ok(Came::Piece) => (pace.moved, pace.patience) = (now, PATIENCE),
-                Ok(Came::Promise) => pace.promised = now,
-                Ok(Came::Later) => {
-                    (pace.promised, pace.patience) = (now, LONG_PATIENCE);
-                    suppliers.outside().rest(PAUSE);
+                Ok(Came::Data) => (pace.progressed_at, pace.timeout) = (now, PROGRESS_TIMEOUT),
+                Ok(Came::Manifest) => pace.offered_at = now,
+                Ok(Came::NotReady) => {
+                    (pace.offered_at, pace.timeout) = (now, SNAPSHOT_CREATION_TIMEOUT);
+                    suppliers.environment().rest(POLL_INTERVAL);
                 }
-                Ok(Came::Nothing) => suppliers.outside().rest(PAUSE),
-                Err(ArrivalError::Deceit(deceit)) => suppliers.blame(&deceit, next),
+                Ok(Came::Nothing) => suppliers.environment().rest(POLL_INTERVAL),
+                Err(ArrivalError::Deceit(deceit)) => suppliers.ban_for_invalid_data(&deceit, next),
                 Err(error) => return Err(error),
             }
         }
     }
 
     /// Saves the signed manifest of an invalid snapshot as evidence, which anyone with the chain can verify.
-    fn keep_evidence<O: Outside>(&self, signed: &SignedManifest, suppliers: &Suppliers<O>) {
+    fn save_evidence<O: Outside>(&self, signed: &SignedManifest, suppliers: &Suppliers<O>) {
         let kept = self.data.parent().zip(suppliers.slot(&signed.signer));
-        let kept = kept.map_or(Ok(()), |(dir, slot)| evidence::keep_image(dir, slot, signed));
+        let kept = kept.map_or(Ok(()), |(dir, slot)| evidence::save_invalid_snapshot(dir, slot, signed));
         if let Err(error) = kept {
             tracing::error!(%error, "cannot save evidence of the invalid snapshot");
         }
@@ -337,7 +339,7 @@ impl Job {
 
     /// Drops the current manifest and bans its signer if the snapshot does not fit on the disk or has stalled. A
     /// manifest is unverified at this point, so it may describe anything. Returns whether it was dropped.
-    fn gives_up_image<O: Outside>(
+    fn abandon_unusable_snapshot<O: Outside>(
         &self,
         arrival: &mut Arrival,
         wanted: &Wanted,
@@ -347,28 +349,28 @@ impl Job {
         let Some(signer) = arrival.manifest().map(|signed| signed.signer) else {
             return Ok(false);
         };
-        let now = suppliers.outside().now();
-        let waited = now.saturating_duration_since(pace.moved.max(pace.promised));
-        if matches!(wanted, Wanted::Chunk(_)) && !self.has_room(arrival, suppliers.outside())? {
-            suppliers.leave_out(signer, "not enough free disk space for the snapshot");
+        let now = suppliers.environment().now();
+        let waited = now.saturating_duration_since(pace.progressed_at.max(pace.offered_at));
+        if matches!(wanted, Wanted::Chunk(_)) && !self.ensure_disk_space(arrival, suppliers.environment())? {
+            suppliers.ban_for_unusable_snapshot(signer, "not enough free disk space for the snapshot");
             arrival.forget_manifest()?;
             arrival.forget_other_chunks()?;
-        } else if *wanted != Wanted::Nothing && waited >= STALE {
-            suppliers.leave_out(signer, "the download has stalled");
+        } else if *wanted != Wanted::Nothing && waited >= STALLED_SNAPSHOT_TIMEOUT {
+            suppliers.ban_for_unusable_snapshot(signer, "the download has stalled");
             arrival.forget_manifest()?;
         } else {
             return Ok(false);
         }
-        pace.moved = now;
+        pace.progressed_at = now;
         Ok(true)
     }
 
     /// Whether the disk has space for the missing chunks and for the state built from all chunks. If not, deletes the
     /// chunks of earlier snapshots and checks again.
-    fn has_room(&self, arrival: &Arrival, outside: &impl Outside) -> Result<bool, ArrivalError> {
+    fn ensure_disk_space(&self, arrival: &Arrival, outside: &impl Outside) -> Result<bool, ArrivalError> {
         let (chunks, missing) = arrival.chunks();
         let bytes = chunks.saturating_add(missing).saturating_mul(CHUNK_BYTES);
-        let room = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_add(self.floor);
+        let room = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_add(self.min_free);
         if outside.free_space(arrival)? >= room {
             return Ok(true);
         }
@@ -377,7 +379,7 @@ impl Job {
     }
 
     /// Publishes the progress in the node's status, and logs it periodically.
-    fn tell(&self, arrival: &Arrival, wanted: &Wanted, told: &mut Instant, now: Instant) {
+    fn report_progress(&self, arrival: &Arrival, wanted: &Wanted, told: &mut Instant, now: Instant) {
         let (chunks, missing) = arrival.chunks();
         let image = arrival.manifest().map_or(Height::ZERO, |signed| signed.manifest.height);
         let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
@@ -390,7 +392,7 @@ impl Job {
         };
         self.status
             .set(|node| node.arriving = Some(Arriving { step, done, total }));
-        if now.saturating_duration_since(*told) >= TELL {
+        if now.saturating_duration_since(*told) >= PROGRESS_LOG_INTERVAL {
             *told = now;
             tracing::info!(step = step.name(), done, total, "state sync in progress");
         }
@@ -398,7 +400,7 @@ impl Job {
 }
 
 /// Sends the next request to the current peer, whose key is `giver`, and adds the response to the download.
-fn ask<O: Outside>(
+fn fetch_next<O: Outside>(
     arrival: &mut Arrival,
     wanted: Wanted,
     giver: PublicKey,
@@ -414,26 +416,26 @@ fn ask<O: Outside>(
     match (suppliers.ask(call), wanted) {
         (Some(Supply::Image(signed)), Wanted::Manifest) => {
             arrival.add_manifest(*signed, &giver)?;
-            return Ok(Came::Promise);
+            return Ok(Came::Manifest);
         }
         (Some(Supply::Chunk(Some(bytes))), Wanted::Chunk(hash)) => arrival.add_chunk(hash, &bytes)?,
         (Some(Supply::Headers(Some(run))), Wanted::Headers(_)) => arrival.add_headers(*run)?,
         (Some(Supply::Blocks(past)), Wanted::Blocks(..)) if !past.is_empty() => arrival.add_blocks(past)?,
-        (Some(Supply::Later), Wanted::Manifest | Wanted::Chunk(_)) => return Ok(Came::Later),
+        (Some(Supply::Later), Wanted::Manifest | Wanted::Chunk(_)) => return Ok(Came::NotReady),
         (Some(Supply::Chunk(None)), Wanted::Chunk(_)) => {
             // The peer has a newer snapshot, so fetch a new manifest; chunks that both share are kept. If the peer
             // lacks a chunk of its own manifest, switch peers, because it could repeat that forever.
             if arrival.manifest().map(|signed| signed.signer) == Some(giver) {
-                suppliers.pass();
+                suppliers.next_peer();
             }
             arrival.forget_manifest()?;
             return Ok(Came::Nothing);
         }
         (Some(_), _) => {
-            suppliers.pass();
+            suppliers.next_peer();
             return Ok(Came::Nothing);
         }
         (None, _) => return Ok(Came::Nothing),
     }
-    Ok(Came::Piece)
+    Ok(Came::Data)
 }

@@ -24,7 +24,7 @@ struct Newcomer(Arc<SharedStatus>);
 
 impl CallHandler for Newcomer {
     fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Reply) {
-        reply.give(Answer::Unavailable(Unavailable::NoLeader));
+        reply.respond(Answer::Unavailable(Unavailable::NoLeader));
     }
 
     fn call(&self, _: PublicKey, call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
@@ -37,7 +37,7 @@ impl CallHandler for Newcomer {
 }
 
 /// The initial status of a node in state sync, with the role `joining`.
-pub(super) fn status(prepared: &Prepared, place: &Place, store: &Store) -> SharedStatus {
+pub(super) fn joining_status(prepared: &Prepared, place: &Place, store: &Store) -> SharedStatus {
     let executed = store.view().ok().and_then(|view| view.executed()).unwrap_or_default();
     let node = NodeStatus {
         network: prepared.genesis.network_id(),
@@ -62,13 +62,17 @@ pub(super) fn status(prepared: &Prepared, place: &Place, store: &Store) -> Share
 
 /// Starts the status-only listener. Peers may connect, but their messages are discarded, so the node looks slow to
 /// them.
-pub(super) fn answer(
+pub(super) fn serve_status(
     prepared: &Prepared,
     place: &Place,
     known: &Standing,
     status: Arc<SharedStatus>,
 ) -> Result<Network, NetworkError> {
-    let Place { node, keys, told } = place;
+    let Place {
+        node,
+        keys,
+        peer_membership: told,
+    } = place;
     let own = Own {
         slot: node.slot,
         key: keys.in_use().public(),

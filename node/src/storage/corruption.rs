@@ -23,11 +23,11 @@ use crate::inbox::RunEvent;
 use crate::replica::Event;
 
 /// How often a waiting reader checks whether the block has been repaired.
-const LOOK: Duration = Duration::from_millis(20);
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a waiting reader repeats its report, in case the engine dropped it because too many repairs were pending.
-const TELL_AGAIN: Duration = Duration::from_secs(1);
+const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a read is retried while the process lacks file descriptors, memory or permissions.
-const RETRY_FOR: Duration = Duration::from_secs(10);
+const READ_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Counters of corrupt and repaired blocks since startup, and the scrubber's progress.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ pub struct Tally {
 impl Tally {
     /// Returns when the scrubber's last complete pass ended, if there was one.
     #[must_use]
-    pub fn passed(&self) -> Option<TimeMs> {
+    pub fn last_scrub_time(&self) -> Option<TimeMs> {
         let passed = self.passed.load(Ordering::Relaxed);
         (passed > 0).then_some(TimeMs(passed))
     }
@@ -56,7 +56,7 @@ impl Tally {
 pub struct Damages {
     store: Store,
     events: Sender<RunEvent>,
-    tally: Arc<Tally>,
+    stats: Arc<Tally>,
 }
 
 impl Damages {
@@ -64,30 +64,34 @@ impl Damages {
     #[must_use]
     pub fn new(store: Store, events: Sender<RunEvent>) -> Self {
         let tally = Arc::default();
-        Self { store, events, tally }
+        Self {
+            store,
+            events,
+            stats: tally,
+        }
     }
 
     /// Returns the corruption and repair counters.
     #[must_use]
-    pub fn tally(&self) -> &Tally {
-        &self.tally
+    pub fn stats(&self) -> &Tally {
+        &self.stats
     }
 
     /// Requests a repair if `error` is about a corrupt block, and ignores other errors. Returns `false` if the event
     /// loop is gone.
-    pub fn tell(&self, error: &StoreError) -> bool {
+    pub fn report(&self, error: &StoreError) -> bool {
         let StoreError::DamagedBlock { height, damage } = error else {
             return true;
         };
         match self.store.to_restore(*height) {
-            Some((at, hash)) if error.is_environmental() => self.ask_after_io_error(at, hash, error),
+            Some((at, hash)) if error.is_environmental() => self.request_repair_after_io_error(at, hash, error),
             None if error.is_environmental() => {
                 tracing::warn!(%error, "reading a stored block failed; check the disk");
                 true
             }
             Some((at, hash)) => {
                 tracing::error!(height = %at, %hash, %damage, "a stored block is corrupt; fetching it from a peer");
-                self.ask(at, hash)
+                self.request_repair(at, hash)
             }
             None => {
                 tracing::error!(%height, %damage, "a stored block was corrupt, but is readable again");
@@ -98,26 +102,26 @@ impl Damages {
 
     /// Counts the block with `hash` at `height` as corrupt and requests its repair. Returns `false` if the event loop
     /// is gone.
-    pub fn ask(&self, height: Height, hash: Hash) -> bool {
-        self.tally.damaged.fetch_add(1, Ordering::Relaxed);
-        self.request(height, hash)
+    pub fn request_repair(&self, height: Height, hash: Hash) -> bool {
+        self.stats.damaged.fetch_add(1, Ordering::Relaxed);
+        self.send_repair_request(height, hash)
     }
 
     /// Requests a block that the device cannot read. A new copy gets around a bad sector, but the block does not count
     /// as corrupt.
-    pub(crate) fn ask_after_io_error(&self, height: Height, hash: Hash, error: &StoreError) -> bool {
+    pub(crate) fn request_repair_after_io_error(&self, height: Height, hash: Hash, error: &StoreError) -> bool {
         tracing::error!(%height, %error, "I/O error on a stored block; fetching it from a peer. Check the disk");
-        self.request(height, hash)
+        self.send_repair_request(height, hash)
     }
 
-    fn request(&self, height: Height, hash: Hash) -> bool {
+    fn send_repair_request(&self, height: Height, hash: Hash) -> bool {
         let event = RunEvent::Replica(Event::Damaged { height, hash });
         self.events.send(event).is_ok()
     }
 
-    fn read<T>(&self, read: impl FnOnce(&Store) -> Result<Option<T>, StoreError>) -> Option<T> {
+    fn read_or_report<T>(&self, read: impl FnOnce(&Store) -> Result<Option<T>, StoreError>) -> Option<T> {
         read(&self.store).unwrap_or_else(|error| {
-            self.tell(&error);
+            self.report(&error);
             None
         })
     }
@@ -138,17 +142,17 @@ impl Damages {
                 },
                 Err(error) => error,
             };
-            let may_pass = error.is_environmental() && begun.elapsed() < RETRY_FOR;
+            let may_pass = error.is_environmental() && begun.elapsed() < READ_RETRY_TIMEOUT;
             if !may_pass && !matches!(error, StoreError::DamagedBlock { .. }) {
                 return Err(error);
             }
-            if told.is_none_or(|told| told.elapsed() >= TELL_AGAIN) {
+            if told.is_none_or(|told| told.elapsed() >= REPORT_RETRY_INTERVAL) {
                 told = Some(Instant::now());
-                if !self.tell(&error) {
+                if !self.report(&error) {
                     return Err(error);
                 }
             }
-            thread::sleep(LOOK);
+            thread::sleep(REPAIR_POLL_INTERVAL);
         }
     }
 }
@@ -157,12 +161,12 @@ impl Damages {
 /// as `None` until it is repaired.
 impl Ancestors for Damages {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
-        let header = self.read(|store| store.header(height))?;
+        let header = self.read_or_report(|store| store.header(height))?;
         Some((header.hash(), header))
     }
 
     fn membership(&self, height: Height) -> Option<Arc<Membership>> {
-        let block = self.read(|store| store.block(height))?;
+        let block = self.read_or_report(|store| store.block(height))?;
         block.membership().cloned().map(Arc::new)
     }
 }

@@ -22,24 +22,24 @@ use crate::telemetry::status::SharedStatus;
 
 /// How often free space is checked. A check takes a few microseconds, and no disk can fill the reserve within this
 /// interval.
-const EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long the store may stall writes after a background error. A stall that is caused by a slow disk and merely
 /// coincides with a retried compaction ends sooner.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the monitor until the event loop is gone or the store fails.
 pub fn run(store: &Store, floor: u64, events: &Sender<RunEvent>, status: &SharedStatus) {
     let mut watch = Watch { floor, enough: true };
     let mut held = Held::default();
     loop {
-        if let Some(why) = held.look(store) {
+        if let Some(why) = held.check(store) {
             return drop(events.send(RunEvent::Broken(why)));
         }
         let crossed = match store.free_space() {
             Ok(free) => {
                 status.set(|node| node.disk.free = free);
-                watch.look(free).map(|enough| (enough, free))
+                watch.update(free).map(|enough| (enough, free))
             }
             Err(error) => {
                 let gone = events.send(RunEvent::Broken(format!(
@@ -60,7 +60,7 @@ pub fn run(store: &Store, floor: u64, events: &Sender<RunEvent>, status: &Shared
                 return;
             }
         }
-        thread::sleep(EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -74,9 +74,9 @@ struct Held {
 
 impl Held {
     /// Returns the reason to halt, if such a stall has lasted too long or the store cannot be queried.
-    fn look(&mut self, store: &Store) -> Option<String> {
+    fn check(&mut self, store: &Store) -> Option<String> {
         match store.stopped_and_failed() {
-            Ok((stopped, failed)) => self.lasts(stopped, failed, Instant::now()).then(|| {
+            Ok((stopped, failed)) => self.has_timed_out(stopped, failed, Instant::now()).then(|| {
                 let log = store.dir().join("LOG");
                 format!(
                     "the store has stopped accepting writes after a background write failed; check whether \
@@ -88,7 +88,7 @@ impl Held {
         }
     }
 
-    fn lasts(&mut self, stopped: bool, failed: u64, now: Instant) -> bool {
+    fn has_timed_out(&mut self, stopped: bool, failed: u64, now: Instant) -> bool {
         if !stopped {
             (self.failed, self.since) = (failed, None);
         }
@@ -96,7 +96,7 @@ impl Held {
             return false;
         }
         let since = *self.since.get_or_insert(now);
-        now.saturating_duration_since(since) >= PATIENCE
+        now.saturating_duration_since(since) >= WRITE_STALL_TIMEOUT
     }
 }
 
@@ -115,7 +115,7 @@ pub struct Room {
 ///
 /// # Errors
 /// Fails if the file system cannot be queried.
-pub fn for_copy(store: &Store, dir: &Path, in_memory: u64) -> io::Result<Room> {
+pub fn space_for_copy(store: &Store, dir: &Path, in_memory: u64) -> io::Result<Room> {
     let answer = rustix::fs::statvfs(dir)?;
     let free = answer.f_bavail.saturating_mul(answer.f_frsize);
     let mut needed = in_memory;
@@ -136,7 +136,7 @@ struct Watch {
 
 impl Watch {
     /// Returns whether there is enough free space, or `None` if that has not changed.
-    fn look(&mut self, free: u64) -> Option<bool> {
+    fn update(&mut self, free: u64) -> Option<bool> {
         let wanted = if self.enough {
             self.floor
         } else {
@@ -157,7 +157,7 @@ mod tests {
             floor: 800,
             enough: true,
         };
-        let seen = [900, 800, 799, 0, 800, 899, 900, 800, 799].map(|free| watch.look(free));
+        let seen = [900, 800, 799, 0, 800, 899, 900, 800, 799].map(|free| watch.update(free));
         let told = [None, None, Some(false), None, None, None, Some(true), None, Some(false)];
         assert_eq!(seen, told);
     }
@@ -165,7 +165,8 @@ mod tests {
     #[test]
     fn writers_are_held_for_ever_only_by_a_write_that_has_just_failed() {
         let (mut held, begun) = (Held::default(), Instant::now());
-        let mut lasts = |stopped, failed, seconds| held.lasts(stopped, failed, begun + Duration::from_secs(seconds));
+        let mut lasts =
+            |stopped, failed, seconds| held.has_timed_out(stopped, failed, begun + Duration::from_secs(seconds));
         assert!(!lasts(false, 0, 0));
         // A slow disk, without a failure.
         assert!(!lasts(true, 0, 1) && !lasts(true, 0, 100));
@@ -178,6 +179,6 @@ mod tests {
     #[test]
     fn a_floor_of_nothing_is_never_crossed() {
         let mut watch = Watch { floor: 0, enough: true };
-        assert_eq!(watch.look(0), None);
+        assert_eq!(watch.update(0), None);
     }
 }

@@ -51,7 +51,7 @@ pub fn run(
                 let count = u64::try_from(block.results.len()).unwrap_or(u64::MAX);
                 let waited = begun.saturating_duration_since(since);
                 stages.execution.queue.record(waited, count);
-                stages.execution.served(begun, count);
+                stages.execution.record_batch(begun, count);
                 RunEvent::Executed {
                     block,
                     since: Instant::now(),
@@ -77,7 +77,7 @@ fn execute(
         None => damages.wait_for(height)?,
     };
     let done = executor.execute(&block)?;
-    status.keep(&block, &done.results);
+    status.cache_block(&block, &done.results);
     Ok(ExecutedBlock {
         id: block.id(),
         time: block.header().time,
@@ -100,7 +100,7 @@ pub struct Fetch {
 }
 
 /// Runs the fetcher thread until the queue is closed or the event loop is gone.
-pub fn fetch(store: &Store, damages: &Damages, queue: &Receiver<Fetch>, events: &Sender<RunEvent>) {
+pub fn run_fetcher(store: &Store, damages: &Damages, queue: &Receiver<Fetch>, events: &Sender<RunEvent>) {
     for Fetch {
         fetch,
         first,
@@ -109,7 +109,7 @@ pub fn fetch(store: &Store, damages: &Damages, queue: &Receiver<Fetch>, events: 
     } in queue
     {
         let max_bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX);
-        let (previous, blocks) = sound_blocks(store, damages, first, last, max_bytes);
+        let (previous, blocks) = read_valid_blocks(store, damages, first, last, max_bytes);
         let blocks = blocks.into_iter().map(ChainBlock::stored).collect();
         if events
             .send(RunEvent::Replica(Event::Loaded {
@@ -126,7 +126,7 @@ pub fn fetch(store: &Store, damages: &Damages, queue: &Receiver<Fetch>, events: 
 
 /// Reads blocks from `first` up to the first corrupt one, which is reported. Also returns the id of the block before
 /// `first`.
-fn sound_blocks(
+fn read_valid_blocks(
     store: &Store,
     damages: &Damages,
     first: Height,
@@ -140,7 +140,7 @@ fn sound_blocks(
         Err(error) => error,
     };
     tracing::error!(%first, %last, %error, "cannot read blocks for a lagging peer");
-    damages.tell(&error);
+    damages.report(&error);
     let StoreError::DamagedBlock { height, .. } = error else {
         return Default::default();
     };

@@ -28,7 +28,7 @@ use crate::storage::watermark::WatermarkFile;
 use crate::telemetry::latency::Stages;
 
 /// The maximum number of queued tasks that join the first one in a batch.
-const MAX_DRAIN: usize = 256;
+const MAX_BATCH_TASKS: usize = 256;
 
 /// A task for the log writer.
 #[derive(Debug)]
@@ -75,21 +75,21 @@ struct Batch {
     sync: bool,
     /// The last watermark in the batch. `None` if the batch is not fsynced, because the watermark may describe only
     /// durable data.
-    promise: Option<Promise>,
+    watermark: Option<Promise>,
 }
 
 impl Batch {
-    fn of(drained: Vec<Write>, certificates: Vec<Certificate>) -> Self {
+    fn from_tasks(drained: Vec<Write>, certificates: Vec<Certificate>) -> Self {
         let sync = drained.iter().any(|write| write.sync);
         let mut batch = Self {
             log: Vec::new(),
             sync,
-            promise: None,
+            watermark: None,
         };
         for operation in drained.into_iter().flat_map(|write| write.operations) {
             match operation {
-                LogOperation::Watermark(noted) => batch.promise = Some(noted).filter(|_| sync),
-                other => batch.log.extend(changes(other)),
+                LogOperation::Watermark(noted) => batch.watermark = Some(noted).filter(|_| sync),
+                other => batch.log.extend(to_log_changes(other)),
             }
         }
         batch.log.extend(certificates.into_iter().map(LogChange::Certify));
@@ -106,17 +106,17 @@ impl LogWriter {
             // Store every certificate, not only the newest. If certificates are too far apart, the headers between them
             // cannot be proven to other nodes.
             let mut certificates = Vec::new();
-            for task in iter::once(first).chain(queue.try_iter().take(MAX_DRAIN)) {
+            for task in iter::once(first).chain(queue.try_iter().take(MAX_BATCH_TASKS)) {
                 match task {
                     Task::Write(write) => drained.push(write),
                     Task::Certify(newest) => certificates.push(newest),
                 }
             }
             let begun = Instant::now();
-            let count = self.waited(&drained, begun);
+            let count = self.record_queue_times(&drained, begun);
             let seqs: Vec<PersistSeq> = drained.iter().map(|write| write.seq).collect();
-            let written = self.write(Batch::of(drained, certificates), &mut synced);
-            self.stages.log.served(begun, count);
+            let written = self.write(Batch::from_tasks(drained, certificates), &mut synced);
+            self.stages.log.record_batch(begun, count);
             if let Err(error) = &written {
                 tracing::error!(%error, "log write failed; stopping the node");
             }
@@ -136,7 +136,7 @@ impl LogWriter {
     }
 
     /// Records how long each write was queued, and returns the total number of transactions that they append.
-    fn waited(&self, drained: &[Write], now: Instant) -> u64 {
+    fn record_queue_times(&self, drained: &[Write], now: Instant) -> u64 {
         drained.iter().fold(0, |count, write| {
             let waited = now.saturating_duration_since(write.since);
             self.stages.log.queue.record(waited, write.transactions);
@@ -146,11 +146,15 @@ impl LogWriter {
 
     /// Writes the batch to the store, and then its watermark to the watermark file.
     fn write(&mut self, batch: Batch, synced: &mut Instant) -> Result<(), String> {
-        let Batch { log, sync, promise } = batch;
+        let Batch {
+            log,
+            sync,
+            watermark: promise,
+        } = batch;
         self.store.write_log(&log, sync).map_err(|error| error.to_string())?;
         for change in &log {
             if let LogChange::Restore(block) = change {
-                self.damages.tally().repaired.fetch_add(1, Ordering::Relaxed);
+                self.damages.stats().repaired.fetch_add(1, Ordering::Relaxed);
                 tracing::info!(block = %block.id(), "repaired a corrupt block");
             }
         }
@@ -177,7 +181,7 @@ impl Drop for LogWriter {
 
 /// Converts a log operation of the engine to the store's log changes.
 #[must_use]
-pub fn changes(operation: LogOperation<ChainBlock>) -> Vec<LogChange> {
+pub fn to_log_changes(operation: LogOperation<ChainBlock>) -> Vec<LogChange> {
     match operation {
         LogOperation::SetVote(vote) => {
             vec![LogChange::Vote(VoteRecord {
@@ -263,15 +267,19 @@ mod tests {
         };
         let hint = || LogOperation::CommitHint(Height(1));
         let drained = vec![write(1, vec![hint(), noted(3)], false), write(2, vec![hint()], false)];
-        let lazy = Batch::of(drained, Vec::new());
-        assert!(!lazy.sync && lazy.promise.is_none() && lazy.log.len() == 2);
+        let lazy = Batch::from_tasks(drained, Vec::new());
+        assert!(!lazy.sync && lazy.watermark.is_none() && lazy.log.len() == 2);
         for place in 0..3 {
             let drained = (0..3)
                 .map(|number| write(number, vec![hint(), noted(number)], number == place))
                 .collect();
-            let batch = Batch::of(drained, Vec::new());
+            let batch = Batch::from_tasks(drained, Vec::new());
             assert!(batch.sync, "the write at {place}");
-            assert_eq!(batch.promise.map(|promise| promise.vote), Some(Term(2)), "the last one");
+            assert_eq!(
+                batch.watermark.map(|promise| promise.vote),
+                Some(Term(2)),
+                "the last one"
+            );
             assert_eq!(batch.log.len(), 3);
         }
     }

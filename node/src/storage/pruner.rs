@@ -13,15 +13,15 @@ use crate::clock;
 use crate::config::History;
 
 /// How often to check for blocks to prune.
-const EVERY: Duration = Duration::from_secs(10);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 /// One hour in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
 
 /// Prunes periodically, until the node stops or pruning fails.
 pub fn run(store: &Store, keep: History) {
-    crate::priority::be_least_urgent();
+    crate::priority::lower_thread_priority();
     loop {
-        thread::sleep(EVERY);
+        thread::sleep(PRUNE_INTERVAL);
         match prune(store, keep) {
             Ok(None) => {}
             Ok(Some(from)) => tracing::info!(%from, "pruned the transactions of old blocks"),

@@ -16,59 +16,59 @@ use quipu_ledger::store::{BlockDamage, OnDisk, Store, StoreError, Tables};
 
 use crate::clock;
 use crate::config::Pace;
-use crate::priority::be_least_urgent;
+use crate::priority::lower_thread_priority;
 use crate::storage::corruption::Damages;
 use crate::telemetry::process;
 
 /// How often to check whether a block has been repaired.
-const STEP: Duration = Duration::from_millis(2);
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long to wait for a repair. After that the scrubber continues below the block, or abandons the pass if the
 /// block's header is unreadable.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How far the scrubber may catch up after falling behind its rate limit.
-const SLACK: Duration = Duration::from_millis(100);
+const MAX_CATCH_UP: Duration = Duration::from_millis(100);
 /// The scrubber sleeps this many times as long as it waited for a CPU, because such waiting means that it delayed other
 /// threads too.
-const GIVE_WAY: u32 = 4;
+const CPU_BACKOFF_FACTOR: u32 = 4;
 /// The limit on each such sleep, so that the scrubber makes progress however busy the machine is.
-const LONGEST_WAY: Duration = Duration::from_millis(250);
+const MAX_CPU_BACKOFF: Duration = Duration::from_millis(250);
 /// Sleeps shorter than this are postponed until they add up.
-const SHORTEST_REST: Duration = Duration::from_millis(5);
+const MIN_SLEEP: Duration = Duration::from_millis(5);
 
 /// Runs the scrubber until the event loop is gone. `scratch` is a directory for its exclusive use.
 pub fn run(store: &Store, pace: Pace, damages: &Damages, scratch: &Path) {
-    be_least_urgent();
+    lower_thread_priority();
     loop {
         let mut pass = Pass {
             store,
             damages,
-            tables: open(store, scratch),
-            mended: false,
+            tables: open_uncached(store, scratch),
+            has_repaired: false,
         };
         let ended = pass.run(pace);
         // Flush the repaired blocks. Otherwise they stay in the memtable, and the next pass finds the corrupt copies on
         // disk again.
-        if pass.mended
+        if pass.has_repaired
             && let Err(error) = store.flush()
         {
             tracing::error!(%error, "the scrubber cannot flush the repaired blocks to disk");
         }
         drop(pass);
         match ended {
-            Passed::Whole => {
-                damages.tally().passed.store(clock::wall().get(), Ordering::Relaxed);
+            Passed::Complete => {
+                damages.stats().passed.store(clock::wall().get(), Ordering::Relaxed);
                 tracing::debug!("the scrubber completed a pass over all stored blocks");
             }
-            Passed::Stuck => {}
-            Passed::Ended => return,
+            Passed::Abandoned => {}
+            Passed::Shutdown => return,
         }
         thread::sleep(pace.rest);
     }
 }
 
 /// Opens the tables for uncached reads. If that fails, the scrubber falls back to ordinary cached reads.
-fn open(store: &Store, scratch: &Path) -> Option<Tables> {
+fn open_uncached(store: &Store, scratch: &Path) -> Option<Tables> {
     let opened = std::fs::create_dir_all(scratch).map_err(|error| error.to_string());
     let tables = opened.and_then(|()| store.tables(scratch).map_err(|error| error.to_string()));
     tables
@@ -80,12 +80,12 @@ fn open(store: &Store, scratch: &Path) -> Option<Tables> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Passed {
     /// The pass reached block 0.
-    Whole,
+    Complete,
     /// The pass stopped at a header that was not repaired in time, or at a block that the operating system did not let
     /// it read.
-    Stuck,
+    Abandoned,
     /// The event loop is gone.
-    Ended,
+    Shutdown,
 }
 
 /// One pass down the chain.
@@ -94,39 +94,39 @@ struct Pass<'a> {
     damages: &'a Damages,
     tables: Option<Tables>,
     /// Whether a block was repaired during this pass.
-    mended: bool,
+    has_repaired: bool,
 }
 
 impl Pass<'_> {
     fn run(&mut self, pace: Pace) -> Passed {
-        let Some((mut height, mut hash)) = top(self.store) else {
-            return Passed::Stuck;
+        let Some((mut height, mut hash)) = last_executed_block(self.store) else {
+            return Passed::Abandoned;
         };
         let mut budget = Budget::new(pace.bytes_per_second);
         loop {
-            match self.look(height, hash) {
+            match self.check_block(height, hash) {
                 Ok(bytes) => budget.spend(bytes),
                 Err(error) if error.is_environmental() && !matches!(error, StoreError::DamagedBlock { .. }) => {
                     tracing::warn!(%height, %error, "the scrubber cannot read the store; it will try again later");
-                    return Passed::Stuck;
+                    return Passed::Abandoned;
                 }
-                Err(error) if self.mend(height, hash, &error) => {}
-                Err(_) => return Passed::Ended,
+                Err(error) if self.repair(height, hash, &error) => {}
+                Err(_) => return Passed::Shutdown,
             }
-            self.damages.tally().scrubbed.fetch_add(1, Ordering::Relaxed);
+            self.damages.stats().scrubbed.fetch_add(1, Ordering::Relaxed);
             let Some(next) = height.previous() else {
-                return Passed::Whole;
+                return Passed::Complete;
             };
-            let Some(below) = below(self.store, height, hash) else {
-                return Passed::Stuck;
+            let Some(below) = parent_hash(self.store, height, hash) else {
+                return Passed::Abandoned;
             };
             (height, hash) = (next, below);
         }
     }
 
     /// Checks that the block at `height` is readable and has `hash`, and returns its size in bytes.
-    fn look(&self, height: Height, hash: Hash) -> Result<u64, StoreError> {
-        match self.tables.as_ref().map(|tables| tables.look(height, hash)) {
+    fn check_block(&self, height: Height, hash: Hash) -> Result<u64, StoreError> {
+        match self.tables.as_ref().map(|tables| tables.check_block(height, hash)) {
             Some(Ok(OnDisk::Sound(bytes))) => return Ok(bytes),
             Some(Ok(OnDisk::NotYet)) | None => {}
             Some(Err(error)) => return Err(error),
@@ -145,28 +145,28 @@ impl Pass<'_> {
 
     /// Requests the repair of a corrupt block and waits for it, so that blocks are repaired one at a time. Returns
     /// `false` if the event loop is gone.
-    fn mend(&mut self, height: Height, hash: Hash, error: &StoreError) -> bool {
-        let repaired = || self.damages.tally().repaired.load(Ordering::Relaxed);
+    fn repair(&mut self, height: Height, hash: Hash, error: &StoreError) -> bool {
+        let repaired = || self.damages.stats().repaired.load(Ordering::Relaxed);
         let (before, begin) = (repaired(), Instant::now());
         let asked = if error.is_environmental() {
-            self.damages.ask_after_io_error(height, hash, error)
+            self.damages.request_repair_after_io_error(height, hash, error)
         } else {
             tracing::error!(%height, %hash, "the scrubber found a corrupt block; fetching it from a peer");
-            self.damages.ask(height, hash)
+            self.damages.request_repair(height, hash)
         };
         if !asked {
             return false;
         }
-        while repaired() == before && begin.elapsed() < PATIENCE {
-            thread::sleep(STEP);
+        while repaired() == before && begin.elapsed() < REPAIR_TIMEOUT {
+            thread::sleep(REPAIR_POLL_INTERVAL);
         }
-        self.mended |= repaired() > before;
+        self.has_repaired |= repaired() > before;
         true
     }
 }
 
 /// Returns the height and hash of the last executed block.
-fn top(store: &Store) -> Option<(Height, Hash)> {
+fn last_executed_block(store: &Store) -> Option<(Height, Hash)> {
     let height = store.view().ok()?.height();
     let above = store.header(height.next()).ok().flatten().map(|above| above.previous);
     let hash = above.or_else(|| Some(store.block_id(height).ok()??.hash))?;
@@ -174,7 +174,7 @@ fn top(store: &Store) -> Option<(Height, Hash)> {
 }
 
 /// Returns the parent hash from the stored header at `height`, if that header has `hash`.
-fn below(store: &Store, height: Height, hash: Hash) -> Option<Hash> {
+fn parent_hash(store: &Store, height: Height, hash: Hash) -> Option<Hash> {
     let header = store.header(height).ok()??;
     (header.hash() == hash).then_some(header.previous)
 }
@@ -193,28 +193,28 @@ impl Budget {
         Self {
             bytes_per_second,
             paid: Instant::now(),
-            waited: process::kept_waiting(),
+            waited: process::run_queue_wait(),
         }
     }
 
     /// Accounts for `bytes` read, and sleeps if necessary.
     fn spend(&mut self, bytes: u64) {
-        let rest = self.rest(bytes, Instant::now(), process::kept_waiting());
-        if rest >= SHORTEST_REST {
+        let rest = self.sleep_time(bytes, Instant::now(), process::run_queue_wait());
+        if rest >= MIN_SLEEP {
             thread::sleep(rest);
-            self.waited = process::kept_waiting();
+            self.waited = process::run_queue_wait();
         }
     }
 
     /// Returns how long to sleep after reading `bytes`. `waiting` is this thread's total run-queue wait so far.
-    fn rest(&mut self, bytes: u64, now: Instant, waiting: Duration) -> Duration {
+    fn sleep_time(&mut self, bytes: u64, now: Instant, waiting: Duration) -> Duration {
         let worth = bytes.saturating_mul(1_000_000).checked_div(self.bytes_per_second);
         let worth = Duration::from_micros(worth.unwrap_or_default());
-        let paid = self.paid.max(now.checked_sub(SLACK).unwrap_or(now));
+        let paid = self.paid.max(now.checked_sub(MAX_CATCH_UP).unwrap_or(now));
         self.paid = paid.checked_add(worth).unwrap_or(paid);
         let early = self.paid.saturating_duration_since(now);
-        let way = waiting.saturating_sub(self.waited).saturating_mul(GIVE_WAY);
-        early.max(way.min(LONGEST_WAY))
+        let way = waiting.saturating_sub(self.waited).saturating_mul(CPU_BACKOFF_FACTOR);
+        early.max(way.min(MAX_CPU_BACKOFF))
     }
 }
 
@@ -228,20 +228,23 @@ mod tests {
     fn it_keeps_its_pace_and_does_not_make_up_for_an_hour_in_which_it_read_nothing() {
         let mut budget = Budget::new(1000);
         let begin = budget.paid;
-        assert_eq!(budget.rest(1000, begin, budget.waited), SECOND);
-        assert_eq!(budget.rest(500, begin + SECOND, budget.waited), SECOND / 2);
-        assert_eq!(budget.rest(1000, begin + 3600 * SECOND, budget.waited), SECOND - SLACK);
+        assert_eq!(budget.sleep_time(1000, begin, budget.waited), SECOND);
+        assert_eq!(budget.sleep_time(500, begin + SECOND, budget.waited), SECOND / 2);
+        assert_eq!(
+            budget.sleep_time(1000, begin + 3600 * SECOND, budget.waited),
+            SECOND - MAX_CATCH_UP
+        );
     }
 
     #[test]
     fn it_gives_way_in_proportion_but_gets_on_on_the_busiest_machine() {
         let mut budget = Budget::new(u64::MAX);
         let (begin, before) = (budget.paid, budget.waited);
-        assert_eq!(budget.rest(1, begin, before), Duration::ZERO);
+        assert_eq!(budget.sleep_time(1, begin, before), Duration::ZERO);
         assert_eq!(
-            budget.rest(1, begin, before + Duration::from_millis(10)),
+            budget.sleep_time(1, begin, before + Duration::from_millis(10)),
             Duration::from_millis(40)
         );
-        assert_eq!(budget.rest(1, begin, before + SECOND), LONGEST_WAY);
+        assert_eq!(budget.sleep_time(1, begin, before + SECOND), MAX_CPU_BACKOFF);
     }
 }

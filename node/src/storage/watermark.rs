@@ -22,13 +22,13 @@ pub const WATERMARK_FILE: &str = "watermark";
 /// The version of the file format.
 const VERSION: u32 = 1;
 /// The size of a slot without its checksum, in bytes.
-const CONTENT: usize = 100;
+const SLOT_CONTENT_BYTES: usize = 100;
 /// The size of a slot, in bytes.
-const SLOT: usize = CONTENT + HASH_LENGTH;
+const SLOT_BYTES: usize = SLOT_CONTENT_BYTES + HASH_LENGTH;
 /// The offset of the second slot, in a different sector and page than the first.
-const SECOND: usize = 4096;
+const SECOND_SLOT_OFFSET: usize = 4096;
 /// The size of the file, in bytes.
-const LENGTH: usize = 2 * SECOND;
+const FILE_BYTES: usize = 2 * SECOND_SLOT_OFFSET;
 
 /// An error while opening the watermark file.
 #[derive(Debug, thiserror::Error)]
@@ -159,7 +159,7 @@ fn create(dir: &Path, path: &Path, incarnation: Incarnation) -> io::Result<File>
         promise: Promise::default(),
     };
     let mut bytes = first.encode().to_vec();
-    bytes.resize(LENGTH, 0);
+    bytes.resize(FILE_BYTES, 0);
     let draft = path.with_extension("new");
     // A leftover may belong to another user, and could not be opened for writing.
     let _leftover = fs::remove_file(&draft);
@@ -178,12 +178,16 @@ fn create(dir: &Path, path: &Path, incarnation: Incarnation) -> io::Result<File>
 
 /// Returns the file offset of the write with this sequence number.
 const fn offset(number: u64) -> u64 {
-    if number.is_multiple_of(2) { 0 } else { SECOND as u64 }
+    if number.is_multiple_of(2) {
+        0
+    } else {
+        SECOND_SLOT_OFFSET as u64
+    }
 }
 
 /// Reads the slot that the write with sequence number `number` uses. Returns `None` if the slot is not intact.
 fn read_slot(file: &File, number: u64) -> io::Result<Option<Slot>> {
-    let mut bytes = [0; SLOT];
+    let mut bytes = [0; SLOT_BYTES];
     match file.read_exact_at(&mut bytes, offset(number)) {
         Ok(()) => Ok(Slot::decode(&bytes).filter(|slot| offset(slot.number) == offset(number))),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
@@ -200,7 +204,7 @@ struct Slot {
 }
 
 impl Slot {
-    fn encode(&self) -> [u8; SLOT] {
+    fn encode(&self) -> [u8; SLOT_BYTES] {
         let Promise {
             start,
             vote,
@@ -220,7 +224,7 @@ impl Slot {
         ]
         .concat();
         let checksum = Hash::of(Context::Watermark, &[&content]);
-        let mut bytes = [0; SLOT];
+        let mut bytes = [0; SLOT_BYTES];
         bytes
             .iter_mut()
             .zip(content.iter().chain(checksum.as_bytes()))
@@ -229,7 +233,7 @@ impl Slot {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (content, checksum) = bytes.split_at_checked(CONTENT)?;
+        let (content, checksum) = bytes.split_at_checked(SLOT_CONTENT_BYTES)?;
         if Hash::of(Context::Watermark, &[content]).as_bytes().as_slice() != checksum {
             return None;
         }
@@ -306,7 +310,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_slot_is_read_as_it_was_written_and_no_changed_one_is_read(
-            slot in slots(), at in 0..SLOT, change in 1..=255_u8, length in 0..SLOT
+            slot in slots(), at in 0..SLOT_BYTES, change in 1..=255_u8, length in 0..SLOT_BYTES
         ) {
             let mut bytes = slot.encode();
             prop_assert_eq!(Slot::decode(&bytes), Some(slot));
@@ -316,13 +320,13 @@ mod tests {
         }
 
         #[test]
-        fn what_nobody_wrote_is_not_read(bytes in proptest::collection::vec(any::<u8>(), 0..2 * SLOT)) {
+        fn what_nobody_wrote_is_not_read(bytes in proptest::collection::vec(any::<u8>(), 0..2 * SLOT_BYTES)) {
             prop_assert_eq!(Slot::decode(&bytes), None);
         }
 
         #[test]
         fn the_last_whole_writing_counts_whatever_happened_to_the_other_slot(
-            writings in 1..9_u64, torn in 0..SLOT, change in 1..=255_u8
+            writings in 1..9_u64, torn in 0..SLOT_BYTES, change in 1..=255_u8
         ) {
             let dir = tempfile::tempdir().unwrap();
             let (mut file, before) = WatermarkFile::open(dir.path(), HERE).unwrap();
@@ -354,7 +358,7 @@ mod tests {
         let there = Incarnation([8; 16]);
         let error = WatermarkFile::open(dir.path(), there).unwrap_err();
         assert!(matches!(error, WatermarkError::Foreign { found: HERE, .. }), "{error}");
-        for bytes in [Vec::new(), vec![0; 100], vec![0; LENGTH], vec![255; LENGTH]] {
+        for bytes in [Vec::new(), vec![0; 100], vec![0; FILE_BYTES], vec![255; FILE_BYTES]] {
             fs::write(&path, bytes).unwrap();
             let error = WatermarkFile::open(dir.path(), HERE).unwrap_err();
             assert!(error.to_string().contains("or remove it"), "{error}");
@@ -368,10 +372,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (mut file, _) = WatermarkFile::open(dir.path(), HERE).unwrap();
         file.write(&watermark(1)).unwrap();
-        let mut bytes = [0; SLOT];
+        let mut bytes = [0; SLOT_BYTES];
         file.file.read_exact_at(&mut bytes, offset(1)).unwrap();
         file.file.write_all_at(&bytes, offset(0)).unwrap();
-        file.file.write_all_at(&[0; SLOT], offset(1)).unwrap();
+        file.file.write_all_at(&[0; SLOT_BYTES], offset(1)).unwrap();
         let error = WatermarkFile::open(dir.path(), HERE).unwrap_err();
         assert!(matches!(error, WatermarkError::Damaged { .. }), "{error}");
     }

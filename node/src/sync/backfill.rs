@@ -19,7 +19,7 @@ use crate::sync::peer_set::Suppliers;
 use crate::telemetry::status::SharedStatus;
 
 /// Pause before the peers are tried again, after none of them could supply blocks.
-const PAUSE: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Downloads the blocks that state sync skipped.
 pub struct Historian {
@@ -38,7 +38,7 @@ pub struct Historian {
 impl Historian {
     /// Downloads blocks until none is missing or the store fails.
     pub fn run(&self) {
-        crate::priority::be_least_urgent();
+        crate::priority::lower_thread_priority();
         let Some(total) = self.store.gap().map(|gap| gap.last.height) else {
             return;
         };
@@ -48,23 +48,23 @@ impl Historian {
             let membership = self.members.now();
             let suppliers = Suppliers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key);
             if let Ok(suppliers) = suppliers
-                && let Err(error) = self.round(suppliers, total.get())
+                && let Err(error) = self.fetch_round(suppliers, total.get())
             {
                 tracing::error!(%error, "cannot store backfilled blocks; backfill resumes at the next start");
                 return;
             }
-            thread::sleep(PAUSE);
+            thread::sleep(RETRY_INTERVAL);
         }
         self.status.set(|node| node.arriving = None);
         tracing::info!("backfill complete; the node has the whole chain");
     }
 
     /// Downloads from one peer at a time, until no block is missing or every peer has failed in a row.
-    fn round(&self, mut suppliers: Suppliers, total: u64) -> Result<(), StoreError> {
+    fn fetch_round(&self, mut suppliers: Suppliers, total: u64) -> Result<(), StoreError> {
         let mut past = Past::new(self.store.clone());
         let (mut in_vain, mut giver) = (0, None);
-        while in_vain < suppliers.honest()
-            && let Some(next) = suppliers.turn()
+        while in_vain < suppliers.usable_count()
+            && let Some(next) = suppliers.current_key()
         {
             if giver.replace(next) != Some(next) {
                 past.forget();
@@ -80,7 +80,7 @@ impl Historian {
             };
             match past.add(blocks) {
                 Ok(()) => in_vain = 0,
-                Err(ArrivalError::Deceit(deceit)) => suppliers.blame(&deceit, next),
+                Err(ArrivalError::Deceit(deceit)) => suppliers.ban_for_invalid_data(&deceit, next),
                 Err(ArrivalError::Store(error)) => return Err(error),
                 Err(error) => tracing::error!(%error, "cannot add a batch of backfilled blocks"),
             }

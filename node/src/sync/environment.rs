@@ -14,7 +14,7 @@ use quipu_ledger::store::StoreError;
 use tokio::runtime::{Builder, Runtime};
 
 /// The sync client's request timeout. It is long because a chunk takes a while on a slow link.
-const QUIET: Duration = Duration::from_secs(10);
+const CLIENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The bytes that must arrive in each period of [`call_while_arriving`]. Keep-alive packets amount to far less.
 const LEAST_PROGRESS_BYTES: u64 = 64 * 1024;
@@ -61,7 +61,7 @@ impl Lines {
     /// Creates a client for `peers` that authenticates with `key`.
     pub(crate) fn new(peers: Vec<Endpoint>, contacts: &[Contact], key: &SecretKey) -> Result<Self, ClientError> {
         let settings = ClientSettings {
-            request_timeout: QUIET,
+            request_timeout: CLIENT_REQUEST_TIMEOUT,
             ..ClientSettings::default()
         };
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();

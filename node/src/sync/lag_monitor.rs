@@ -19,11 +19,11 @@ use crate::membership::Members;
 use crate::sync::peer_set::{Outside, Suppliers};
 
 /// Delay before the first check, and the minimum interval between checks.
-const SOON: Duration = Duration::from_secs(5);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum interval between checks.
-const LATE: Duration = Duration::from_secs(300);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// Maximum number of headers to verify as proof that the node is far behind.
-const FAR_ENOUGH: u64 = 16_384;
+const MAX_LAG_PROOF_BLOCKS: u64 = 16_384;
 
 /// Detects that the node needs a state snapshot to catch up.
 pub struct Watch {
@@ -49,17 +49,17 @@ impl Watch {
         // A failed state sync leaves this directory behind. Replication is then preferred, unless the blocks are
         // pruned.
         let tried = self.mark.exists();
-        let (mut pause, mut last) = (SOON, None);
+        let (mut pause, mut last) = (MIN_CHECK_INTERVAL, None);
         loop {
             thread::sleep(pause);
             let tip = self.store.tip().height;
             // The first check always queries the peers. Later ones do so only if the tip has not moved.
             if last.is_some_and(|last| last != tip) {
-                (pause, last) = (SOON, Some(tip));
+                (pause, last) = (MIN_CHECK_INTERVAL, Some(tip));
                 continue;
             }
             last = Some(tip);
-            pause = pause.saturating_mul(2).min(LATE);
+            pause = pause.saturating_mul(2).min(MAX_CHECK_INTERVAL);
             let membership = self.members.now();
             let Ok(mut suppliers) =
                 Suppliers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key)
@@ -67,7 +67,7 @@ impl Watch {
                 continue;
             };
             let begins_again =
-                membership.parameters.certificates && is_lost(&self.store, &mut suppliers, self.far, tried);
+                membership.parameters.certificates && needs_snapshot(&self.store, &mut suppliers, self.far, tried);
             suppliers.close();
             if begins_again && std::fs::create_dir_all(&self.mark).is_ok() {
                 tracing::warn!(%tip, "node cannot catch up by replication; restarting for state sync");
@@ -80,14 +80,14 @@ impl Watch {
 
 /// Whether the certified chain is at least `far` blocks ahead (ignored if state sync was already `tried`), or is ahead
 /// and the leader has pruned the next block.
-fn is_lost<O: Outside>(store: &Store, suppliers: &mut Suppliers<O>, far: u64, tried: bool) -> bool {
+fn needs_snapshot<O: Outside>(store: &Store, suppliers: &mut Suppliers<O>, far: u64, tried: bool) -> bool {
     let tip = store.tip().height;
-    let Some(newest) = suppliers.newest().filter(|newest| *newest > tip) else {
+    let Some(newest) = suppliers.highest_reported_height().filter(|newest| *newest > tip) else {
         return false;
     };
     let is_far = !tried && newest.since(tip) >= far;
-    let enough = tip.plus(if is_far { far.clamp(1, FAR_ENOUGH) } else { 1 });
-    let shown = suppliers.shown(store, enough).unwrap_or_else(|error| {
+    let enough = tip.plus(if is_far { far.clamp(1, MAX_LAG_PROOF_BLOCKS) } else { 1 });
+    let shown = suppliers.verified_height(store, enough).unwrap_or_else(|error| {
         tracing::error!(%error, "cannot verify whether peers are ahead");
         Height::ZERO
     });
@@ -106,7 +106,7 @@ mod tests {
     fn who_lacks_what_the_leader_has_pruned_is_lost_whatever_others_have_or_claim() {
         let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
         let own = chain.begun(&dir.path().join("data"), Height(20));
-        let next = chain.store.past(Height(21), Height(21), 1).unwrap();
+        let next = chain.store.backfill_blocks(Height(21), Height(21), 1).unwrap();
         let lost = |leaders: &[u32]| {
             let claims: Manner<'_> = Box::new(|wanted, answer| match wanted {
                 SupplyCall::Blocks { .. } => (Some(Answer::Supply(Supply::Blocks(next.clone()))), Duration::ZERO),
@@ -114,7 +114,7 @@ mod tests {
             });
             let mut world = World::new(&chain.store, dir.path(), vec![claims, honest()]);
             world.leaders = leaders.iter().copied().map(Slot).collect();
-            is_lost(&own, &mut world.suppliers(), 1_000_000, false)
+            needs_snapshot(&own, &mut world.suppliers(), 1_000_000, false)
         };
         assert!(!lost(&[3]), "the leader has it still");
         assert!(chain.store.prune(Height::MAX).unwrap() > Height(21));

@@ -23,30 +23,30 @@ use quipu_ledger::sync::PastBlock;
 pub use crate::sync::environment::{Lines, Outside};
 
 /// Timeout of a sync request. It is extended while the response keeps arriving.
-const ASK: Duration = Duration::from_secs(15);
+const SYNC_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a peer may respond "not ready" before the next peer is tried. A snapshot of a large state takes time to
 /// create.
-const TURN: Duration = Duration::from_secs(180);
+const NOT_READY_TIMEOUT: Duration = Duration::from_secs(180);
 /// The amount of waiting over which a peer's throughput is measured.
-const SLOW: Duration = Duration::from_secs(60);
+const THROUGHPUT_WINDOW: Duration = Duration::from_secs(60);
 /// A peer that sends fewer bytes than this per `THROUGHPUT_WINDOW` is replaced by the next one. A chunk of typical size
 /// that arrives within the request timeout is above this rate.
-const SLOW_BYTES: usize = 1024 * 1024;
+const MIN_BYTES_PER_WINDOW: usize = 1024 * 1024;
 /// Timeout of the status request to all peers.
-const LOOK: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The peers to sync from, of which one is current.
 pub struct Suppliers<O = Lines> {
-    outside: O,
+    environment: O,
     peers: Vec<Endpoint>,
     /// The index in `peers` from which the current peer is the first that is not banned.
-    at: usize,
+    cursor: usize,
     /// Since when the current peer has responded only with "not ready".
-    unready: Option<Instant>,
+    not_ready_since: Option<Instant>,
     /// The time spent waiting for the current peer, and the bytes received from it, in this throughput window.
     waited: (Duration, usize),
     /// The keys of the banned peers.
-    left_out: BTreeSet<PublicKey>,
+    banned: BTreeSet<PublicKey>,
 }
 
 impl Suppliers {
@@ -67,38 +67,38 @@ impl Suppliers {
     ) -> Result<Self, ClientError> {
         let nodes = membership.nodes.iter().filter(|node| node.slot != own);
         let peers: Vec<Endpoint> = nodes.map(Endpoint::from).collect();
-        Ok(Self::among(peers.clone(), Lines::new(peers, contacts, key)?))
+        Ok(Self::with_environment(peers.clone(), Lines::new(peers, contacts, key)?))
     }
 }
 
 impl<O: Outside> Suppliers<O> {
-    pub(crate) const fn among(peers: Vec<Endpoint>, outside: O) -> Self {
+    pub(crate) const fn with_environment(peers: Vec<Endpoint>, outside: O) -> Self {
         Self {
-            outside,
+            environment: outside,
             peers,
-            at: 0,
-            unready: None,
+            cursor: 0,
+            not_ready_since: None,
             waited: (Duration::ZERO, 0),
-            left_out: BTreeSet::new(),
+            banned: BTreeSet::new(),
         }
     }
 
     /// The network, clock and disk that this set uses.
     #[must_use]
-    pub const fn outside(&self) -> &O {
-        &self.outside
+    pub const fn environment(&self) -> &O {
+        &self.environment
     }
 
     /// The highest executed height that any peer reports, unverified. `None` if no peer responds.
     #[must_use]
-    pub fn newest(&self) -> Option<Height> {
+    pub fn highest_reported_height(&self) -> Option<Height> {
         let told = self.statuses().into_iter().map(|(_, status)| status.executed.height);
         told.max()
     }
 
     fn statuses(&self) -> Vec<(Slot, Box<NodeStatus>)> {
         let slots: Vec<Slot> = self.peers.iter().map(|peer| peer.slot).collect();
-        let answers = self.outside.ask(&slots, &Call::Status, LOOK);
+        let answers = self.environment.ask(&slots, &Call::Status, STATUS_TIMEOUT);
         let told = slots
             .into_iter()
             .zip(answers)
@@ -114,10 +114,10 @@ impl<O: Outside> Suppliers<O> {
     ///
     /// # Errors
     /// If the store cannot be read.
-    pub fn shown(&mut self, store: &Store, enough: Height) -> Result<Height, ArrivalError> {
+    pub fn verified_height(&mut self, store: &Store, enough: Height) -> Result<Height, ArrivalError> {
         let mut outlook = Outlook::new(store)?;
         let mut in_vain = 0;
-        while outlook.height() < enough && in_vain < self.honest() {
+        while outlook.height() < enough && in_vain < self.usable_count() {
             let first = outlook.height().next();
             in_vain = in_vain.saturating_add(1);
             match self.ask(SupplyCall::Headers { first }) {
@@ -126,11 +126,11 @@ impl<O: Outside> Suppliers<O> {
                     // Do not ban the peer: a forced recovery may have left this node on an abandoned branch.
                     Err(ArrivalError::Deceit(deceit)) => {
                         tracing::debug!(%deceit, "peer's headers do not extend the local chain");
-                        self.pass();
+                        self.next_peer();
                     }
                     Err(error) => return Err(error),
                 },
-                Some(_) => self.pass(),
+                Some(_) => self.next_peer(),
                 None => {}
             }
         }
@@ -148,7 +148,7 @@ impl<O: Outside> Suppliers<O> {
             .collect();
         let (first, last) = (height, height);
         let call = Call::Supply(SupplyCall::Blocks { first, last });
-        let answers = self.outside.ask(&leaders, &call, ASK);
+        let answers = self.environment.ask(&leaders, &call, SYNC_REQUEST_TIMEOUT);
         let lacks = |answer| matches!(answer, Answer::Unavailable(Unavailable::NotKnownHere { .. }));
         answers.into_iter().flatten().any(lacks)
     }
@@ -157,25 +157,29 @@ impl<O: Outside> Suppliers<O> {
     /// one.
     pub fn ask(&mut self, call: SupplyCall) -> Option<Supply> {
         let peer = self.current()?.clone();
-        let begun = self.outside.now();
-        let answer = self.outside.ask(&[peer.slot], &Call::Supply(call), ASK).pop().flatten();
-        let now = self.outside.now();
+        let begun = self.environment.now();
+        let answer = self
+            .environment
+            .ask(&[peer.slot], &Call::Supply(call), SYNC_REQUEST_TIMEOUT)
+            .pop()
+            .flatten();
+        let now = self.environment.now();
         match answer {
             Some(Answer::Supply(Supply::Later)) => {
-                let since = *self.unready.get_or_insert(begun);
-                if now.saturating_duration_since(since) >= TURN {
-                    self.pass();
+                let since = *self.not_ready_since.get_or_insert(begun);
+                if now.saturating_duration_since(since) >= NOT_READY_TIMEOUT {
+                    self.next_peer();
                 }
                 Some(Supply::Later)
             }
             Some(Answer::Supply(supply)) => {
-                self.unready = None;
-                self.came(now.saturating_duration_since(begun), supply.length());
+                self.not_ready_since = None;
+                self.record_response(now.saturating_duration_since(begun), supply.length());
                 Some(supply)
             }
             other => {
                 tracing::debug!(peer = peer.name, ?other, "sync request failed; trying the next peer");
-                self.pass();
+                self.next_peer();
                 None
             }
         }
@@ -183,12 +187,12 @@ impl<O: Outside> Suppliers<O> {
 
     /// Records a response, and switches peers if the throughput is too low. A trickle could otherwise stall the sync
     /// forever.
-    fn came(&mut self, after: Duration, bytes: usize) {
+    fn record_response(&mut self, after: Duration, bytes: usize) {
         let (waited, came) = self.waited;
         self.waited = (waited.saturating_add(after), came.saturating_add(bytes));
-        if self.waited.0 >= SLOW {
-            if self.waited.1 < SLOW_BYTES {
-                self.pass();
+        if self.waited.0 >= THROUGHPUT_WINDOW {
+            if self.waited.1 < MIN_BYTES_PER_WINDOW {
+                self.next_peer();
             }
             self.waited = (Duration::ZERO, 0);
         }
@@ -200,7 +204,7 @@ impl<O: Outside> Suppliers<O> {
         match self.ask(SupplyCall::Blocks { first, last })? {
             Supply::Blocks(blocks) if !blocks.is_empty() => Some(blocks),
             _ => {
-                self.pass();
+                self.next_peer();
                 None
             }
         }
@@ -208,49 +212,49 @@ impl<O: Outside> Suppliers<O> {
 
     /// The key of the current peer, which receives the next request. `None` if all peers are banned.
     #[must_use]
-    pub fn turn(&self) -> Option<PublicKey> {
+    pub fn current_key(&self) -> Option<PublicKey> {
         self.current().map(|peer| peer.key)
     }
 
     /// The current peer, or `None` if all peers are banned.
     fn current(&self) -> Option<&Endpoint> {
-        let from_here = self.peers.iter().cycle().skip(self.at).take(self.peers.len());
-        let mut honest = from_here.filter(|peer| !self.left_out.contains(&peer.key));
+        let from_here = self.peers.iter().cycle().skip(self.cursor).take(self.peers.len());
+        let mut honest = from_here.filter(|peer| !self.banned.contains(&peer.key));
         honest.next()
     }
 
     /// Switches to the next peer.
-    pub fn pass(&mut self) {
+    pub fn next_peer(&mut self) {
         let current = self.current().map(|current| current.slot);
         let at = self.peers.iter().position(|peer| Some(peer.slot) == current);
-        self.at = at.map_or(0, |at| at.saturating_add(1));
-        self.unready = None;
+        self.cursor = at.map_or(0, |at| at.saturating_add(1));
+        self.not_ready_since = None;
         self.waited = (Duration::ZERO, 0);
     }
 
     /// The number of peers that are not banned.
     #[must_use]
-    pub fn honest(&self) -> usize {
-        let honest = self.peers.iter().filter(|peer| !self.left_out.contains(&peer.key));
+    pub fn usable_count(&self) -> usize {
+        let honest = self.peers.iter().filter(|peer| !self.banned.contains(&peer.key));
         honest.count()
     }
 
     /// Bans the peer with the key `liar`, which has sent or signed invalid data.
-    pub fn blame(&mut self, deceit: &Deceit, liar: PublicKey) {
+    pub fn ban_for_invalid_data(&mut self, deceit: &Deceit, liar: PublicKey) {
         let node = self.name(&liar);
         tracing::error!(node, key = %liar, %deceit, "peer sent invalid sync data; banned, trying the next peer");
-        self.left_out.insert(liar);
+        self.banned.insert(liar);
     }
 
     /// Bans `signer` because its snapshot is unusable, which need not be misbehaviour.
-    pub fn leave_out(&mut self, signer: PublicKey, reason: &str) {
+    pub fn ban_for_unusable_snapshot(&mut self, signer: PublicKey, reason: &str) {
         let node = self.name(&signer);
         tracing::warn!(
             node,
             reason,
             "peer's snapshot is unusable; banned, trying the next peer"
         );
-        self.left_out.insert(signer);
+        self.banned.insert(signer);
     }
 
     /// The slot of the peer with this key.
@@ -267,6 +271,6 @@ impl<O: Outside> Suppliers<O> {
 
     /// Closes the connections.
     pub fn close(self) {
-        self.outside.close();
+        self.environment.close();
     }
 }

@@ -17,12 +17,12 @@ use quipu_ledger::store::{Store, StoreError};
 use quipu_ledger::sync::SignedManifest;
 use tokio::sync::oneshot;
 
-use crate::limits::AWAIT_WAIT;
+use crate::limits::LONG_POLL_TIMEOUT;
 
 /// An idle snapshot is released after this time, because it makes RocksDB retain overwritten values.
-const UNUSED: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of queued requests.
-const WAITING: usize = 64;
+const MAX_QUEUED_REQUESTS: usize = 64;
 
 /// Serves state snapshots. Cheap to clone.
 #[derive(Clone)]
@@ -32,7 +32,7 @@ struct Inner {
     store: Store,
     key: SecretKey,
     /// The request queue of the snapshot thread, if one has been started. The thread may have exited since.
-    asks: Mutex<Option<Sender<Ask>>>,
+    requests: Mutex<Option<Sender<Ask>>>,
 }
 
 /// A request for the chunk with the given hash, or for the manifest if `chunk` is `None`.
@@ -46,17 +46,21 @@ impl Images {
     #[must_use]
     pub fn new(store: Store, key: SecretKey) -> Self {
         let asks = Mutex::new(None);
-        Self(Arc::new(Inner { store, key, asks }))
+        Self(Arc::new(Inner {
+            store,
+            key,
+            requests: asks,
+        }))
     }
 
     /// Responds with the chunk that has this hash, or with the manifest if `chunk` is `None`. The response is
     /// [`SyncResponse::Later`] if the snapshot is not ready in time.
     pub async fn answer(&self, chunk: Option<Hash>) -> Answer {
         let (answer, answered) = oneshot::channel();
-        if !self.ask(Ask { chunk, answer }) {
+        if !self.enqueue(Ask { chunk, answer }) {
             return Answer::Unavailable(Unavailable::Busy);
         }
-        match tokio::time::timeout(AWAIT_WAIT, answered).await {
+        match tokio::time::timeout(LONG_POLL_TIMEOUT, answered).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(_)) | Err(_) => Answer::Supply(Supply::Later),
         }
@@ -64,8 +68,8 @@ impl Images {
 
     /// Queues a request for the snapshot thread, and spawns the thread if it is not running. Returns false if the queue
     /// is full or the thread cannot be spawned.
-    fn ask(&self, ask: Ask) -> bool {
-        let mut asks = self.0.asks.lock().unwrap_or_else(PoisonError::into_inner);
+    fn enqueue(&self, ask: Ask) -> bool {
+        let mut asks = self.0.requests.lock().unwrap_or_else(PoisonError::into_inner);
         let ask = match asks.as_ref() {
             None => ask,
             Some(thread) => match thread.try_send(ask) {
@@ -74,7 +78,7 @@ impl Images {
                 Err(ended) => ended.into_inner(),
             },
         };
-        let (sender, queue) = crossbeam_channel::bounded(WAITING);
+        let (sender, queue) = crossbeam_channel::bounded(MAX_QUEUED_REQUESTS);
         let inner = Arc::clone(&self.0);
         let begun = thread::Builder::new()
             .name("image".to_owned())
@@ -92,17 +96,17 @@ impl Images {
 impl Inner {
     /// Creates a snapshot and serves requests until it is idle.
     fn serve(&self, asks: &Receiver<Ask>) {
-        crate::priority::be_least_urgent();
+        crate::priority::lower_thread_priority();
         let image = match Image::take(&self.store) {
             Ok(Some(image)) => image,
-            Ok(None) => return refuse(asks, "the state exceeds the maximum size of a snapshot"),
-            Err(error) => return refuse(asks, &error.to_string()),
+            Ok(None) => return fail_queued_requests(asks, "the state exceeds the maximum size of a snapshot"),
+            Err(error) => return fail_queued_requests(asks, &error.to_string()),
         };
         let signed = image.manifest().clone().sign(&self.key);
         let (height, chunks) = (signed.manifest.height, signed.manifest.chunks.len());
         tracing::info!(%height, chunks, "created a state snapshot for a lagging peer");
-        while let Ok(Ask { chunk, answer }) = asks.recv_timeout(UNUSED) {
-            let found = found(&image, &signed, chunk).unwrap_or_else(|error| {
+        while let Ok(Ask { chunk, answer }) = asks.recv_timeout(IDLE_TIMEOUT) {
+            let found = build_response(&image, &signed, chunk).unwrap_or_else(|error| {
                 tracing::error!(%error, "cannot read the state snapshot");
                 Answer::Unavailable(Unavailable::Store(error.to_string()))
             });
@@ -112,7 +116,7 @@ impl Inner {
     }
 }
 
-fn found(image: &Image<'_>, signed: &SignedManifest, chunk: Option<Hash>) -> Result<Answer, StoreError> {
+fn build_response(image: &Image<'_>, signed: &SignedManifest, chunk: Option<Hash>) -> Result<Answer, StoreError> {
     let supply = match chunk {
         None => Supply::Image(Box::new(signed.clone())),
         Some(hash) => Supply::Chunk(image.chunk(hash)?.map(serde_bytes::ByteBuf::from)),
@@ -120,7 +124,7 @@ fn found(image: &Image<'_>, signed: &SignedManifest, chunk: Option<Hash>) -> Res
     Ok(Answer::Supply(supply))
 }
 
-fn refuse(asks: &Receiver<Ask>, reason: &str) {
+fn fail_queued_requests(asks: &Receiver<Ask>, reason: &str) {
     tracing::error!(reason, "cannot create a state snapshot");
     for Ask { answer, .. } in asks.try_iter() {
         let _gone = answer.send(Answer::Unavailable(Unavailable::Store(reason.to_owned())));

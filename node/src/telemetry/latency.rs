@@ -8,7 +8,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::metrics::{BUCKETS, Capped, MAX_STAGES, StageRead, TimesRead, bucket};
+use quipu_client::protocol::metrics::{BUCKETS, Capped, MAX_STAGES, StageRead, TimesRead, bucket_index};
 
 /// A lock-free histogram of durations.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl Times {
         let nanos = nanos(time);
         self.count.fetch_add(count, Ordering::Relaxed);
         self.nanos.fetch_add(nanos.saturating_mul(count), Ordering::Relaxed);
-        if let Some(bucket) = self.buckets.get(bucket(nanos / 1_000)) {
+        if let Some(bucket) = self.buckets.get(bucket_index(nanos / 1_000)) {
             bucket.fetch_add(count, Ordering::Relaxed);
         }
     }
@@ -72,7 +72,7 @@ pub struct StageTimes {
 
 impl StageTimes {
     /// Records that the stage processed a batch of `count` transactions, from `begun` until now.
-    pub fn served(&self, begun: Instant, count: u64) {
+    pub fn record_batch(&self, begun: Instant, count: u64) {
         let took = begun.elapsed();
         self.service.record(took, count);
         self.batches.fetch_add(1, Ordering::Relaxed);
@@ -152,17 +152,17 @@ fn nanos(time: Duration) -> u64 {
 )]
 mod tests {
     use proptest::prelude::*;
-    use quipu_client::protocol::metrics::highest;
+    use quipu_client::protocol::metrics::bucket_upper_bound;
 
     use super::*;
 
     proptest! {
         #[test]
         fn a_bucket_holds_what_is_at_most_its_highest_and_above_that_of_the_one_before(micros in 0..100_000_000_u64) {
-            let bucket = bucket(micros);
-            prop_assert!(micros <= highest(bucket));
-            prop_assert!(bucket == 0 || micros > highest(bucket - 1));
-            prop_assert!(highest(bucket) <= micros + micros / 8 + 1);
+            let bucket = bucket_index(micros);
+            prop_assert!(micros <= bucket_upper_bound(bucket));
+            prop_assert!(bucket == 0 || micros > bucket_upper_bound(bucket - 1));
+            prop_assert!(bucket_upper_bound(bucket) <= micros + micros / 8 + 1);
         }
 
         #[test]
@@ -180,7 +180,7 @@ mod tests {
             let mut sorted = added;
             sorted.sort_unstable();
             let exact = sorted[((sorted.len() as f64 * share).ceil() as usize).clamp(1, sorted.len()) - 1];
-            prop_assert_eq!(since.quantile(share), highest(bucket(exact)));
+            prop_assert_eq!(since.quantile(share), bucket_upper_bound(bucket_index(exact)));
             let mean = sorted.iter().sum::<u64>() as f64 / sorted.len() as f64;
             prop_assert!((since.mean() - mean).abs() < 1.0);
         }
@@ -197,9 +197,9 @@ mod tests {
 
     #[test]
     fn what_takes_for_ever_is_counted_in_the_last_bucket() {
-        assert_eq!(bucket(u64::MAX), BUCKETS - 1);
+        assert_eq!(bucket_index(u64::MAX), BUCKETS - 1);
         assert!(
-            highest(BUCKETS - 2) > 100_000_000,
+            bucket_upper_bound(BUCKETS - 2) > 100_000_000,
             "the others reach to more than 100 s"
         );
     }

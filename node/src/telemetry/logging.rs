@@ -45,13 +45,13 @@ type Reload = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
 pub struct LogFilter(Arc<Inner>);
 
 struct Inner {
-    now: Mutex<String>,
+    current: Mutex<String>,
     reload: Reload,
 }
 
 impl fmt::Debug for LogFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("LogFilter").field(&self.now()).finish()
+        f.debug_tuple("LogFilter").field(&self.current()).finish()
     }
 }
 
@@ -83,7 +83,7 @@ impl LogFilter {
     {
         let text = filter.unwrap_or(&config.log);
         let logs = tracing_subscriber::fmt()
-            .with_env_filter(read(text)?)
+            .with_env_filter(parse_filter(text)?)
             // It would report a failed write with `eprintln!`, which panics if that fails too.
             .log_internal_errors(false)
             .with_writer(writer)
@@ -91,12 +91,12 @@ impl LogFilter {
         let (begun, reload) = match config.log_format {
             LogFormat::Text => {
                 let logs = logs.with_filter_reloading();
-                let reload = reloading(logs.reload_handle());
+                let reload = reload_fn(logs.reload_handle());
                 (logs.try_init(), reload)
             }
             LogFormat::Json => {
                 let logs = logs.json().with_filter_reloading();
-                let reload = reloading(logs.reload_handle());
+                let reload = reload_fn(logs.reload_handle());
                 (logs.try_init(), reload)
             }
         };
@@ -106,12 +106,12 @@ impl LogFilter {
 
     fn new(text: &str, reload: Reload) -> Self {
         let now = Mutex::new(text.to_owned());
-        Self(Arc::new(Inner { now, reload }))
+        Self(Arc::new(Inner { current: now, reload }))
     }
 
     /// The text of the active filter.
     #[must_use]
-    pub fn now(&self) -> String {
+    pub fn current(&self) -> String {
         self.lock().clone()
     }
 
@@ -120,7 +120,7 @@ impl LogFilter {
     /// # Errors
     /// If the filter is invalid. The active filter is then unchanged.
     pub fn set(&self, text: &str) -> Result<(), LogError> {
-        let filter = read(text)?;
+        let filter = parse_filter(text)?;
         // Hold the lock across the reload, so that the stored text always matches the active filter.
         let mut now = self.lock();
         (self.0.reload)(filter).map_err(LogError::SetUp)?;
@@ -129,15 +129,15 @@ impl LogFilter {
     }
 
     fn lock(&self) -> MutexGuard<'_, String> {
-        self.0.now.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn reloading<S: 'static>(handle: Handle<EnvFilter, S>) -> Reload {
+fn reload_fn<S: 'static>(handle: Handle<EnvFilter, S>) -> Reload {
     Box::new(move |filter| handle.reload(filter).map_err(|error| error.to_string()))
 }
 
-fn read(text: &str) -> Result<EnvFilter, LogError> {
+fn parse_filter(text: &str) -> Result<EnvFilter, LogError> {
     let wrong = |message: String| LogError::Filter {
         filter: text.chars().take(80).collect(),
         message,
@@ -167,10 +167,10 @@ mod tests {
         for wrong in ["", " ", "quipu_node=loud", &"a,".repeat(MAX_FILTER_BYTES)] {
             let error = filter.set(wrong).unwrap_err().to_string();
             assert!(error.len() < 400, "{error}");
-            assert_eq!(filter.now(), "info");
+            assert_eq!(filter.current(), "info");
         }
         filter.set("warn,quipu_node=debug").unwrap();
-        assert_eq!(filter.now(), "warn,quipu_node=debug");
+        assert_eq!(filter.current(), "warn,quipu_node=debug");
         assert_eq!(seen.lock().unwrap().len(), 1);
     }
 }

@@ -17,7 +17,7 @@ use crate::clock;
 
 /// The number of executed blocks kept in memory, so that subscribers that follow the chain need not read them from
 /// disk.
-const RECENT: usize = 8;
+const RECENT_BLOCKS: usize = 8;
 
 /// The node's status, written mainly by the event loop and the executor, and readable from any thread.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub struct SharedStatus {
     certified: watch::Sender<Height>,
     began: Instant,
     /// When the event loop last ticked, in milliseconds since `began`.
-    turned: AtomicU64,
+    last_tick_ms: AtomicU64,
     /// The replica's estimate of the time at `began`, or 0 before the event loop's first tick.
     began_time: AtomicU64,
     applied: AtomicU64,
@@ -51,7 +51,7 @@ impl SharedStatus {
             recent: Mutex::default(),
             certified,
             began: Instant::now(),
-            turned: AtomicU64::new(0),
+            last_tick_ms: AtomicU64::new(0),
             began_time: AtomicU64::new(0),
             applied: AtomicU64::new(0),
             failed: AtomicU64::new(0),
@@ -60,8 +60,8 @@ impl SharedStatus {
     }
 
     /// Records that the event loop is alive. Called at every tick.
-    pub fn turn(&self) {
-        self.turned.store(self.age_ms(), Ordering::Relaxed);
+    pub fn record_tick(&self) {
+        self.last_tick_ms.store(self.age_ms(), Ordering::Relaxed);
     }
 
     fn age_ms(&self) -> u64 {
@@ -90,8 +90,8 @@ impl SharedStatus {
 
     /// Returns the time since the event loop's last tick. Much more than 10 ms means that the loop is stalled.
     #[must_use]
-    pub fn since_turn(&self) -> Duration {
-        let turned = Duration::from_millis(self.turned.load(Ordering::Relaxed));
+    pub fn since_last_tick(&self) -> Duration {
+        let turned = Duration::from_millis(self.last_tick_ms.load(Ordering::Relaxed));
         self.began.elapsed().saturating_sub(turned)
     }
 
@@ -160,10 +160,10 @@ impl SharedStatus {
 
     /// Caches an executed block. Call it before [`Self::set_executed`], which wakes the subscribers that read the
     /// block.
-    pub fn keep(&self, block: &Block, results: &[TransactionResult]) {
+    pub fn cache_block(&self, block: &Block, results: &[TransactionResult]) {
         let outcomes = results.iter().map(|result| result.outcome).collect();
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        if recent.len() >= RECENT {
+        if recent.len() >= RECENT_BLOCKS {
             recent.pop_front();
         }
         recent.push_back((block.clone(), outcomes));
@@ -211,7 +211,7 @@ impl SharedStatus {
 
 /// Returns the name of a role as shown to operators.
 #[must_use]
-pub fn role(role: Role) -> &'static str {
+pub fn role_name(role: Role) -> &'static str {
     match role {
         Role::Waiting => "waiting",
         Role::Recovering => "recovering",

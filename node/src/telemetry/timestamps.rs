@@ -19,7 +19,7 @@ use crate::protocol::block::ChainBlock;
 use crate::telemetry::latency::Stages;
 
 /// Mempool latency is measured for one in this many transactions, selected by id.
-pub const SAMPLE: u64 = 8;
+pub const MEMPOOL_SAMPLE_RATE: u64 = 8;
 /// The maximum number of sampled transactions tracked at once.
 const MAX_SAMPLED: usize = 16_384;
 /// The maximum number of blocks tracked at once.
@@ -41,7 +41,7 @@ pub struct Passage {
     stages: Arc<Stages>,
     pooled: HashMap<TransactionId, Instant>,
     heard: VecDeque<(Height, Instant)>,
-    under: VecDeque<Under>,
+    in_flight: VecDeque<Under>,
 }
 
 impl Passage {
@@ -52,7 +52,7 @@ impl Passage {
             stages,
             pooled: HashMap::new(),
             heard: VecDeque::new(),
-            under: VecDeque::new(),
+            in_flight: VecDeque::new(),
         }
     }
 
@@ -91,14 +91,14 @@ impl Passage {
                     self.stages
                         .pool
                         .queue
-                        .record(now.saturating_duration_since(since), SAMPLE);
+                        .record(now.saturating_duration_since(since), MEMPOOL_SAMPLE_RATE);
                 }
             }
             let height = block.id().height;
-            self.passed_the_gate(height, transactions, now);
+            self.record_deferral(height, transactions, now);
             // Blocks previously appended at this height or above were truncated.
-            self.under.retain(|under| under.height < height);
-            self.under.push_back(Under {
+            self.in_flight.retain(|under| under.height < height);
+            self.in_flight.push_back(Under {
                 height,
                 seq,
                 transactions,
@@ -109,13 +109,13 @@ impl Passage {
         if !leads {
             self.pooled.clear();
         }
-        while self.under.len() > MAX_BLOCKS {
-            self.under.pop_front();
+        while self.in_flight.len() > MAX_BLOCKS {
+            self.in_flight.pop_front();
         }
         all
     }
 
-    fn passed_the_gate(&mut self, height: Height, transactions: u64, now: Instant) {
+    fn record_deferral(&mut self, height: Height, transactions: u64, now: Instant) {
         while let Some((heard, since)) = self.heard.pop_front_if(|(heard, _)| *heard <= height) {
             if heard == height {
                 let waited = now.saturating_duration_since(since);
@@ -127,7 +127,7 @@ impl Passage {
 
     /// Records that the write `seq` is durable.
     pub fn persisted(&mut self, seq: PersistSeq, now: Instant) {
-        for under in &mut self.under {
+        for under in &mut self.in_flight {
             if under.seq == seq && under.durable.is_none() {
                 under.durable = Some(now);
                 let took = now.saturating_duration_since(under.appended);
@@ -138,7 +138,7 @@ impl Passage {
 
     /// Records that the block at `height` is committed and locally durable, and is being dispatched for execution.
     pub fn committed(&mut self, height: Height, now: Instant) {
-        while let Some(under) = self.under.pop_front_if(|under| under.height <= height) {
+        while let Some(under) = self.in_flight.pop_front_if(|under| under.height <= height) {
             if under.height == height
                 && let Some(durable) = under.durable
             {
@@ -151,5 +151,5 @@ impl Passage {
 
 fn is_sampled(id: &TransactionId) -> bool {
     let first = id.0.as_bytes().first().copied().unwrap_or_default();
-    u64::from(first).is_multiple_of(SAMPLE)
+    u64::from(first).is_multiple_of(MEMPOOL_SAMPLE_RATE)
 }

@@ -19,7 +19,7 @@ use quipu_ledger::rules::{Ancestors, ChainTip};
 use quipu_ledger::vote::{EngineId, SignatureEntry};
 
 use super::{Finding, Inspector};
-use crate::membership::keyring::listed;
+use crate::membership::keyring::voter_keys;
 use crate::protocol::block::ChainBlock;
 
 /// A voter's verified signature for a commit certificate.
@@ -54,15 +54,15 @@ impl Inspector {
     ///
     /// # Errors
     /// Fails if the signature is invalid, or if `from` is not a voter at that block.
-    pub fn signed(
+    pub fn validate_commit_signature(
         &mut self,
         from: Slot,
         block: BlockId,
         outgoing: bool,
         signature: Signature,
     ) -> Result<Option<Signed>, Finding> {
-        let Some(tip) = self.tip(&block.hash).filter(|tip| tip.id() == block) else {
-            self.signed_unknown(from, block, signature);
+        let Some(tip) = self.find_tip(&block.hash).filter(|tip| tip.id() == block) else {
+            self.observe_signature_for_unknown_block(from, block, signature);
             return Ok(None);
         };
         let membership = tip.membership();
@@ -75,7 +75,7 @@ impl Inspector {
         if !node.is_some_and(|node| signature::verify(&node.key, &statement.digest(), &signature)) {
             return Err(Finding::Signature { height: block.height });
         }
-        self.witness.stored(from, (statement, signature));
+        self.equivocations.stored(from, (statement, signature));
         let entry = SignatureEntry {
             slot: from,
             outgoing,
@@ -85,18 +85,18 @@ impl Inspector {
     }
 
     /// Checks a signature for an unknown block for equivocation. The signature is late, early, or for another branch.
-    fn signed_unknown(&mut self, from: Slot, block: BlockId, signature: Signature) {
+    fn observe_signature_for_unknown_block(&mut self, from: Slot, block: BlockId, signature: Signature) {
         let statement = CommitStatement {
             network: self.network,
             engine: EngineId::Raft,
             view: block.term,
             height: block.height,
             hash: block.hash,
-            membership: self.end.membership_height(),
+            membership: self.local_tip.membership_height(),
         };
         let digest = statement.digest();
-        if listed(from, self.end.membership()).any(|(_, key)| signature::verify(&key, &digest, &signature)) {
-            self.witness.stored(from, (statement, signature));
+        if voter_keys(from, self.local_tip.membership()).any(|(_, key)| signature::verify(&key, &digest, &signature)) {
+            self.equivocations.stored(from, (statement, signature));
         }
     }
 
@@ -105,17 +105,18 @@ impl Inspector {
     ///
     /// # Errors
     /// Fails if the certificate is invalid.
-    pub fn certificate(
+    pub fn validate_certificate(
         &mut self,
         stored: &dyn Ancestors,
         certificate: &Certificate,
         shown: Option<SignedHeader>,
     ) -> Result<bool, Finding> {
         if let Some(shown) = shown.filter(|shown| shown.header.hash() == certificate.hash) {
-            self.see(stored, &shown, certificate.hash);
+            self.observe_header(stored, &shown, certificate.hash);
         }
-        self.others.judge(stored, self.end.id().height, certificate);
-        let known = match self.tip(&certificate.hash) {
+        self.forks
+            .observe_certificate(stored, self.local_tip.id().height, certificate);
+        let known = match self.find_tip(&certificate.hash) {
             Some(tip) => Some((tip.header().clone(), Arc::clone(tip.membership()))),
             None => stored
                 .header(certificate.height)
@@ -127,10 +128,10 @@ impl Inspector {
             return Ok(false);
         };
         // Every peer sends the same certificate repeatedly, so verify it only once.
-        if self.judged.as_ref() != Some(certificate) {
-            certificate::judge(certificate, &header, &membership).map_err(Finding::Certificate)?;
-            self.witness.certificate(&header, certificate);
-            self.judged = Some(certificate.clone());
+        if self.last_certificate.as_ref() != Some(certificate) {
+            certificate::verify(certificate, &header, &membership).map_err(Finding::Certificate)?;
+            self.equivocations.record_certificate(&header, certificate);
+            self.last_certificate = Some(certificate.clone());
         }
         Ok(true)
     }
@@ -139,7 +140,7 @@ impl Inspector {
 /// The ancestors of a block under validation. They are looked up in the same append, then in the cache, then in the
 /// store.
 pub(super) struct Earlier<'a> {
-    pub(super) inspector: &'a Inspector,
+    pub(super) validator: &'a Inspector,
     pub(super) stored: &'a dyn Ancestors,
     /// The parent of the block under validation.
     pub(super) parent: &'a ChainTip,
@@ -162,7 +163,7 @@ impl Earlier<'_> {
         let mut hash = self.parent.header().previous;
         let mut at = self.parent.id().height.previous()?;
         while at >= height {
-            let Some(tip) = self.at_hand(&hash) else {
+            let Some(tip) = self.find_in_memory(&hash) else {
                 let same = self.stored.header(at).is_some_and(|(found, _)| found == hash);
                 return if same { stored(self.stored) } else { None };
             };
@@ -175,15 +176,15 @@ impl Earlier<'_> {
         None
     }
 
-    fn at_hand(&self, hash: &Hash) -> Option<Arc<ChainTip>> {
+    fn find_in_memory(&self, hash: &Hash) -> Option<Arc<ChainTip>> {
         let came = self.blocks.iter().find(|block| block.id().hash == *hash);
         came.and_then(ChainBlock::tip)
             .cloned()
-            .or_else(|| self.inspector.tip(hash))
+            .or_else(|| self.validator.find_tip(hash))
     }
 
     /// Sets `missed` if an ancestor that should exist was not found.
-    fn or_missed<T>(&self, height: Height, found: Option<T>) -> Option<T> {
+    fn record_if_missing<T>(&self, height: Height, found: Option<T>) -> Option<T> {
         if found.is_none() && height < self.parent.id().height {
             self.missed.set(true);
         }
@@ -194,11 +195,11 @@ impl Earlier<'_> {
 impl Ancestors for Earlier<'_> {
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
         let seen = |tip: &ChainTip| (tip.id().hash, tip.header().clone());
-        self.or_missed(height, self.find(height, seen, |stored| stored.header(height)))
+        self.record_if_missing(height, self.find(height, seen, |stored| stored.header(height)))
     }
 
     fn membership(&self, height: Height) -> Option<Arc<Membership>> {
         let seen = |tip: &ChainTip| Arc::clone(tip.membership());
-        self.or_missed(height, self.find(height, seen, |stored| stored.membership(height)))
+        self.record_if_missing(height, self.find(height, seen, |stored| stored.membership(height)))
     }
 }

@@ -13,7 +13,7 @@ use quipu_crypto::id::TransactionId;
 use quipu_crypto::signature::{Signature, SignedHash};
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
 
-use crate::limits::REMEMBERED_TRANSACTIONS;
+use crate::limits::CACHED_TRANSACTIONS;
 use crate::validation::signature_pool::Checkers;
 
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ struct Generations {
 /// Verifies transaction signatures and caches the valid ones. Shared by admission and the message validator.
 #[derive(Debug, Default)]
 pub struct VerifiedMemory {
-    checkers: Checkers,
+    pool: Checkers,
     generations: Mutex<Generations>,
     signatures: AtomicU64,
     nanos: AtomicU64,
@@ -36,7 +36,7 @@ impl VerifiedMemory {
     #[must_use]
     pub fn with(checkers: Checkers) -> Self {
         Self {
-            checkers,
+            pool: checkers,
             ..Self::default()
         }
     }
@@ -44,8 +44,8 @@ impl VerifiedMemory {
     /// Returns whether every signature in `claims` is valid. It caches nothing, because the validator caches whole
     /// blocks.
     #[must_use]
-    pub fn are_good(&self, claims: &[SignedHash]) -> bool {
-        self.checkers.are_good(claims)
+    pub fn are_valid(&self, claims: &[SignedHash]) -> bool {
+        self.pool.are_valid(claims)
     }
 
     /// Verifies a batch of transactions, and caches those with a valid signature.
@@ -55,13 +55,13 @@ impl VerifiedMemory {
         transactions: Vec<SignedTransaction>,
     ) -> Vec<Result<VerifiedTransaction, SignedTransaction>> {
         let begun = Instant::now();
-        let verdicts = self.checkers.verify_all(transactions);
+        let verdicts = self.pool.verify_all(transactions);
         let (count, took) = (u64::try_from(verdicts.len()), u64::try_from(begun.elapsed().as_nanos()));
         self.signatures.fetch_add(count.unwrap_or(0), Ordering::Relaxed);
         self.nanos.fetch_add(took.unwrap_or(0), Ordering::Relaxed);
         let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
         for transaction in verdicts.iter().flatten() {
-            if generations.young.len() >= REMEMBERED_TRANSACTIONS {
+            if generations.young.len() >= CACHED_TRANSACTIONS {
                 generations.old = std::mem::take(&mut generations.young);
             }
             generations.young.insert(transaction.id(), *transaction.signature());
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn a_verdict_outlives_one_generation_and_not_two() {
         let (memory, first) = (VerifiedMemory::default(), signed(0));
-        let others: Vec<_> = (1..=REMEMBERED_TRANSACTIONS).map(signed).collect();
+        let others: Vec<_> = (1..=CACHED_TRANSACTIONS).map(signed).collect();
         drop(memory.verify_all(vec![first.clone()]));
         for is_known in [true, false] {
             drop(memory.verify_all(others.clone()));

@@ -3,14 +3,14 @@
 //! The results are the same as with a single thread. If there is no pool, the calling thread does all the work.
 
 use quipu_crypto::signature::{self, SignedHash};
-use quipu_ledger::rules::signatures::BATCH;
+use quipu_ledger::rules::signatures::SIGNATURE_BATCH_SIZE;
 use quipu_ledger::transaction::{SignedTransaction, VerifiedTransaction};
 use rayon::prelude::*;
 use rayon::{ThreadPool, ThreadPoolBuilder};
 
 /// The minimum number of signatures per thread. Fewer are verified in less time than a sleeping thread takes to wake,
 /// and gain little from batch verification.
-const WORTH: usize = 128;
+const MIN_CHUNK_SIGNATURES: usize = 128;
 
 /// A pool of threads that verify signatures. The default has no threads and verifies on the calling thread.
 #[derive(Debug, Default)]
@@ -46,13 +46,13 @@ impl Checkers {
 
     /// Returns whether every signature in `claims` is valid. Returns `true` for an empty slice.
     #[must_use]
-    pub fn are_good(&self, claims: &[SignedHash]) -> bool {
+    pub fn are_valid(&self, claims: &[SignedHash]) -> bool {
         match &self.0 {
-            Some(pool) if claims.len() >= 2 * WORTH => {
-                let part = part(claims.len(), pool);
+            Some(pool) if claims.len() >= 2 * MIN_CHUNK_SIGNATURES => {
+                let part = chunk_size(claims.len(), pool);
                 pool.install(|| claims.par_chunks(part).all(signature::verify_batch))
             }
-            _ => claims.chunks(BATCH).all(signature::verify_batch),
+            _ => claims.chunks(SIGNATURE_BATCH_SIZE).all(signature::verify_batch),
         }
     }
 
@@ -62,18 +62,24 @@ impl Checkers {
         &self,
         transactions: Vec<SignedTransaction>,
     ) -> Vec<Result<VerifiedTransaction, SignedTransaction>> {
-        let Some(pool) = self.0.as_ref().filter(|_| transactions.len() >= 2 * WORTH) else {
+        let Some(pool) = self
+            .0
+            .as_ref()
+            .filter(|_| transactions.len() >= 2 * MIN_CHUNK_SIGNATURES)
+        else {
             return VerifiedTransaction::verify_all(transactions);
         };
-        let part = part(transactions.len(), pool);
+        let part = chunk_size(transactions.len(), pool);
         let parts = transactions.into_par_iter().chunks(part);
         pool.install(|| parts.flat_map_iter(VerifiedTransaction::verify_all).collect())
     }
 }
 
 /// Returns how many of `count` signatures one thread verifies at a time.
-fn part(count: usize, pool: &ThreadPool) -> usize {
-    count.div_ceil(pool.current_num_threads().max(1)).clamp(WORTH, BATCH)
+fn chunk_size(count: usize, pool: &ThreadPool) -> usize {
+    count
+        .div_ceil(pool.current_num_threads().max(1))
+        .clamp(MIN_CHUNK_SIGNATURES, SIGNATURE_BATCH_SIZE)
 }
 
 #[cfg(test)]
@@ -117,13 +123,13 @@ pub(crate) mod tests {
         for checkers in [Checkers::default(), Checkers::new(3)] {
             for count in [0, 1, 255, 256, 257, 700] {
                 let claims: Vec<_> = good.iter().take(count).map(SignedTransaction::signed_hash).collect();
-                assert!(checkers.are_good(&claims), "{count}");
+                assert!(checkers.are_valid(&claims), "{count}");
             }
             for bad in [0, 233, 234, 350, 467, 699] {
                 let mut all = good.clone();
                 all[bad] = forged(&all[bad]);
                 let claims: Vec<_> = all.iter().map(SignedTransaction::signed_hash).collect();
-                assert!(!checkers.are_good(&claims), "{bad}");
+                assert!(!checkers.are_valid(&claims), "{bad}");
                 for (at, verdict) in checkers.verify_all(all.clone()).into_iter().enumerate() {
                     let given = &all[at];
                     assert_eq!(verdict.is_ok(), at != bad, "{at}");

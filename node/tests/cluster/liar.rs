@@ -32,7 +32,7 @@ struct Silent;
 
 impl CallHandler for Silent {
     fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Reply) {
-        reply.give(Answer::Unavailable(Unavailable::Busy));
+        reply.respond(Answer::Unavailable(Unavailable::Busy));
     }
 
     fn call(&self, _: PublicKey, _: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {

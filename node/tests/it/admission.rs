@@ -10,7 +10,7 @@ use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::store::Store;
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_node::clock;
-use quipu_node::limits::ADMISSION_ROOM;
+use quipu_node::limits::INGRESS_CAPACITY;
 use quipu_node::membership::Members;
 use quipu_node::mempool::admission::Admitter;
 use quipu_node::mempool::ingress::Door;
@@ -79,7 +79,7 @@ fn a_peer_that_forwards_what_its_sender_has_not_signed_speaks_for_nobody_any_mor
     let (liar, honest) = (Slot(2), Slot(3));
     let forward = |peer, transaction: &[u8], count| {
         let transactions = vec![transaction.to_vec().into(); count];
-        door.forwarded(peer, SessionId(1), transactions).len()
+        door.offer_forwarded(peer, SessionId(1), transactions).len()
     };
     let sound = signed(&founding, &founding.client, 1).bytes().to_vec();
     let mut forged = sound.clone();
@@ -94,7 +94,7 @@ fn a_peer_that_forwards_what_its_sender_has_not_signed_speaks_for_nobody_any_mor
 
     let stranger = signed(&founding, &SecretKey::from_seed([99; 32]), 2).bytes().to_vec();
     for (peer, lanes) in [(honest, 2), (liar, 1)] {
-        let refused = forward(peer, &sound, ADMISSION_ROOM.items);
+        let refused = forward(peer, &sound, INGRESS_CAPACITY.items);
         assert!(refused > 0);
         let more = forward(peer, &stranger, 1);
         assert_eq!(more, 2 - lanes, "{peer} has {lanes} lanes");

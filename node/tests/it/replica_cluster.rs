@@ -295,7 +295,7 @@ fn a_late_vote_for_a_block_that_is_not_known_here_neither_counts_nor_speaks_agai
             last,
             signature: VoteSignature(vec![0]),
         };
-        inspector.inspect(&NoAncestors, Slot(2), Message::VoteAnswer(answer))
+        inspector.validate(&NoAncestors, Slot(2), Message::VoteAnswer(answer))
     };
     let unknown = BlockId {
         height: Height(9),
@@ -330,8 +330,8 @@ fn of_blocks_whose_beginning_is_forgotten_the_last_one_that_is_remembered_is_sho
         blocks.push(ChainBlock::new(block, Arc::clone(tips.last().unwrap())));
     }
     let verified = Arc::new(VerifiedMemory::default());
-    let mut inspector = Inspector::new(Slot(1), verified, genesis, std::iter::empty()).remembering(1);
-    inspector.hear(ChainNews::Ends(Known::of(&blocks[2]).unwrap()));
+    let mut inspector = Inspector::new(Slot(1), verified, genesis, std::iter::empty()).with_cache_limit(1);
+    inspector.on_tip_update(ChainNews::Ends(Known::of(&blocks[2]).unwrap()));
     let append = Message::Append(Append {
         term: Term(3),
         previous: tips[1].id(),
@@ -340,7 +340,7 @@ fn of_blocks_whose_beginning_is_forgotten_the_last_one_that_is_remembered_is_sho
         read_token: 0,
         sign_at: Height::ZERO,
     });
-    match inspector.inspect(&NoAncestors, Slot(2), to_wire(append)) {
+    match inspector.validate(&NoAncestors, Slot(2), to_wire(append)) {
         Ok(Message::Append(append)) => {
             assert!(append.blocks.is_empty());
             assert_eq!(append.previous, tips[3].id());

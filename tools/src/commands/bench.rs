@@ -34,7 +34,7 @@ use serde_json::Value;
 use crate::args::{Global, Identity};
 use crate::error::Failure;
 use crate::output::Output;
-use crate::output::format::{read_namespace, with};
+use crate::output::format::{read_namespace, with_fields};
 use crate::rpc::membership::InForce;
 use crate::rpc::signer::Signer;
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session, block_on};
@@ -192,7 +192,7 @@ impl Bench {
         // Before anything is signed: writing many keys takes longer than a transaction lives.
         if self.workload != Workload::Put {
             output.note(format_args!("writing {} keys first", plan.space.count));
-            let client = session.another(None)?;
+            let client = session.new_client(None)?;
             block_on(async {
                 let prepared = accounts::prepare(&client, &plan, wait).await;
                 client.close().await;
@@ -230,7 +230,7 @@ impl Bench {
         let executed = measured.tally.executed();
         let processes = resources::report(&before, &after, executed, measured.elapsed);
         let report = self.report(&measured, &limits, nodes.len())?;
-        let report = with(report, [("processes", processes)]);
+        let report = with_fields(report, [("processes", processes)]);
         output.data(&report, report::text(&report))?;
         self.write_page(&report, output)?;
         measured.tally.verdict()
@@ -245,7 +245,7 @@ impl Bench {
 
     fn load(&self, session: &Session, plan: &Arc<Plan>, supply: Supply, wait: Duration) -> Result<Load, Failure> {
         let by_time = self.transactions.is_none();
-        let own = |_| session.another(self.through.as_deref());
+        let own = |_| session.new_client(self.through.as_deref());
         let connections = match (self.connections, &self.through) {
             (1, None) => vec![session.client.clone()],
             (count, _) => (0..count).map(own).collect::<Result<_, _>>()?,
@@ -344,7 +344,7 @@ fn read_saved(path: &Path) -> Result<Value, Failure> {
 
 /// Reads the membership with a client of its own, because the session's connections belong to the run.
 fn current_membership(session: &Session) -> Result<Membership, Failure> {
-    let client = session.another(None)?;
+    let client = session.new_client(None)?;
     block_on(async {
         let in_force = InForce::read(&client, session.timeout.unwrap_or(READ_TIMEOUT)).await;
         client.close().await;

@@ -100,21 +100,21 @@ impl Network {
         match self {
             Self::Up(up) => up.run(global, output),
             Self::Status(verb) => {
-                let global = verb.dir.over(global);
+                let global = verb.dir.apply_to(global);
                 status::run(&global, &verb.identity, output)
             }
             Self::Stop(verb) => {
-                let place = verb.dir.place(global)?;
-                stop(&place, place.member(&verb.node)?, verb.kill)?;
+                let place = verb.dir.open_devnet(global)?;
+                stop(&place, place.node(&verb.node)?, verb.kill)?;
                 status::show_after_stop(&place, output)
             }
             Self::Start(verb) => {
-                let place = verb.dir.place(global)?;
-                start(&place, place.member(&verb.node)?, global)?;
+                let place = verb.dir.open_devnet(global)?;
+                start(&place, place.node(&verb.node)?, global)?;
                 status::show(&place, output)
             }
             Self::Down(verb) => {
-                let place = verb.dir.place(global)?;
+                let place = verb.dir.open_devnet(global)?;
                 down(&place, output)?;
                 status::show_after_stop(&place, output)
             }
@@ -124,7 +124,7 @@ impl Network {
 
 impl Dir {
     /// Returns the global options with `--dir`, if given, as the network.
-    fn over(&self, global: &Global) -> Global {
+    fn apply_to(&self, global: &Global) -> Global {
         Global {
             network: self.dir.clone().or_else(|| global.network.clone()),
             ..global.clone()
@@ -132,12 +132,12 @@ impl Dir {
     }
 
     fn path(&self, global: &Global) -> Result<PathBuf, Failure> {
-        self.over(global).network.ok_or_else(|| {
+        self.apply_to(global).network.ok_or_else(|| {
             Failure::usage("no network directory was given").hint("give --dir, --network or QUIPU_NETWORK")
         })
     }
 
-    fn place(&self, global: &Global) -> Result<Place, Failure> {
+    fn open_devnet(&self, global: &Global) -> Result<Place, Failure> {
         Place::open(&self.path(global)?)
     }
 }
@@ -150,7 +150,7 @@ fn stop(place: &Place, member: &Member, kill: bool) -> Result<(), Failure> {
         return Err(Failure::general("not_running", text).hint("`quipu network status` shows which nodes are running"));
     };
     process.signal(kill)?;
-    if process.ends_within(STOP_WAIT) {
+    if process.wait_for_exit(STOP_WAIT) {
         return Ok(());
     }
     let text = format!(
@@ -159,7 +159,7 @@ fn stop(place: &Place, member: &Member, kill: bool) -> Result<(), Failure> {
         process.pid()
     );
     Err(Failure::new(Exit::Unavailable, "still_running", text)
-        .hint(format!("see {}, or add --kill", member.log().display())))
+        .hint(format!("see {}, or add --kill", member.log_file().display())))
 }
 
 /// Starts one node and waits until it responds. If there is a leader, also waits until the node has executed everything
@@ -170,13 +170,13 @@ fn start(place: &Place, member: &Member, global: &Global) -> Result<(), Failure>
         let text = format!("{} is already running as process {}", member.name, process.pid());
         return Err(Failure::general("running", text).hint("`quipu network status` shows which nodes are running"));
     }
-    let program = process::program()?;
+    let program = process::find_node_program()?;
     let mut child = member.start(&program)?;
     drop(lock);
     let wait = global.timeout.unwrap_or(START_WAIT);
     let mut aim = None;
     up::wait_for(place, wait, (&program, std::slice::from_mut(&mut child)), |state| {
-        state.answers(&member.name) && state.has_caught_up(&member.name, &mut aim)
+        state.is_responding(&member.name) && state.has_caught_up(&member.name, &mut aim)
     })
 }
 
@@ -184,14 +184,14 @@ fn start(place: &Place, member: &Member, global: &Global) -> Result<(), Failure>
 fn down(place: &Place, output: Output) -> Result<(), Failure> {
     let _lock = place.lock()?;
     let mut running = Vec::new();
-    for member in &place.members {
+    for member in &place.nodes {
         if let Some(process) = member.process()? {
             process.signal(false)?;
             running.push((member, process));
         }
     }
     for (member, process) in running {
-        if process.ends_within(STOP_WAIT) {
+        if process.wait_for_exit(STOP_WAIT) {
             continue;
         }
         output.note(format_args!(
@@ -199,7 +199,7 @@ fn down(place: &Place, output: Output) -> Result<(), Failure> {
             member.name
         ));
         process.signal(true)?;
-        if !process.ends_within(STOP_WAIT) {
+        if !process.wait_for_exit(STOP_WAIT) {
             let text = format!(
                 "{} (process {}) is still running after SIGKILL",
                 member.name,

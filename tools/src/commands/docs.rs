@@ -46,11 +46,11 @@ impl Man {
                     .hint("`quipu help` lists the subcommands")
             })?;
         }
-        output.bytes(&page(command)?)
+        output.bytes(&render_page(command)?)
     }
 }
 
-fn page(command: &clap::Command) -> Result<Vec<u8>, Failure> {
+fn render_page(command: &clap::Command) -> Result<Vec<u8>, Failure> {
     let mut page = Vec::new();
     clap_mangen::Man::new(command.clone()).render(&mut page)?;
     Ok(page)
@@ -60,7 +60,7 @@ fn write_all(command: &clap::Command, dir: &Path) -> Result<(), Failure> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
     let path = dir.join(format!("{name}.1"));
     std::fs::create_dir_all(dir).map_err(|error| Failure::file(dir, "create", &error))?;
-    std::fs::write(&path, page(command)?).map_err(|error| Failure::file(&path, "write", &error))?;
+    std::fs::write(&path, render_page(command)?).map_err(|error| Failure::file(&path, "write", &error))?;
     let mut verbs = command.get_subcommands().filter(|verb| verb.get_name() != "help");
     verbs.try_for_each(|verb| write_all(verb, dir))
 }

@@ -19,14 +19,14 @@ use crate::error::Failure;
 #[derive(Debug)]
 pub(crate) struct Draft {
     path: PathBuf,
-    draft: PathBuf,
+    temp_path: PathBuf,
     /// Holds the lock.
-    file: File,
+    create: File,
 }
 
 impl Draft {
     /// Creates the temporary file for `path` and returns a handle for writing to it. Fails if `path` exists.
-    pub(crate) fn file(path: &Path) -> Result<(Self, File), Failure> {
+    pub(crate) fn create(path: &Path) -> Result<(Self, File), Failure> {
         let Some(name) = path.file_name() else {
             let text = format!("'{}' is not a valid name for a new file", path.display());
             return Err(Failure::usage(text));
@@ -46,22 +46,26 @@ impl Draft {
             }
             _ => Failure::file(path, "create", &error),
         };
-        let file = create(&draft).map_err(failed)?;
+        let file = create_locked(&draft).map_err(failed)?;
         let writer = file.try_clone();
         let path = path.to_owned();
-        let begun = Self { path, draft, file };
+        let begun = Self {
+            path,
+            temp_path: draft,
+            create: file,
+        };
         Ok((begun, writer.map_err(Failure::from)?))
     }
 
     /// Renames the file to its final name and syncs the directory. The caller must have synced the contents.
-    pub(crate) fn keep(self) -> io::Result<()> {
+    pub(crate) fn commit(self) -> io::Result<()> {
         // Opened first: a failure after the rename would leave a file that blocks the next attempt.
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = File::open(parent.unwrap_or(Path::new(".")))?;
-        match renameat_with(CWD, &self.draft, CWD, &self.path, RenameFlags::NOREPLACE) {
+        match renameat_with(CWD, &self.temp_path, CWD, &self.path, RenameFlags::NOREPLACE) {
             // Some file systems do not support `RENAME_NOREPLACE`.
             Err(Errno::INVAL | Errno::NOSYS) if self.path.symlink_metadata().is_err() => {
-                fs::rename(&self.draft, &self.path)?;
+                fs::rename(&self.temp_path, &self.path)?;
             }
             renamed => renamed?,
         }
@@ -72,15 +76,15 @@ impl Draft {
 /// Removes an uncommitted file. If that fails, the next run removes it.
 impl Drop for Draft {
     fn drop(&mut self) {
-        if is_at(&self.file, &self.draft) {
-            let _left = fs::remove_file(&self.draft);
+        if is_at(&self.create, &self.temp_path) {
+            let _left = fs::remove_file(&self.temp_path);
         }
     }
 }
 
 /// Creates and locks the temporary file, replacing an abandoned one. Fails with `AlreadyExists` if another process
 /// holds its lock.
-fn create(draft: &Path) -> io::Result<File> {
+fn create_locked(draft: &Path) -> io::Result<File> {
     if let Ok(found) = draft.symlink_metadata() {
         let left = found.is_file().then(|| File::open(draft).ok()).flatten();
         let _locked = left.map(|left| lock(left, draft)).transpose()?;
@@ -121,21 +125,25 @@ mod tests {
     fn what_has_its_name_is_whole_and_nothing_is_replaced() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("new");
-        let (draft, mut file) = Draft::file(&path).unwrap();
+        let (draft, mut file) = Draft::create(&path).unwrap();
         file.write_all(b"one").unwrap();
         assert_eq!(names(home.path()), [".new.unfinished"]);
-        assert_eq!(Draft::file(&path).unwrap_err().code, "exists", "another one is at work");
+        assert_eq!(
+            Draft::create(&path).unwrap_err().code,
+            "exists",
+            "another one is at work"
+        );
         assert_eq!(names(home.path()), [".new.unfinished"], "whose draft stays");
-        draft.keep().unwrap();
+        draft.commit().unwrap();
         assert_eq!(names(home.path()), ["new"]);
-        assert_eq!(Draft::file(&path).unwrap_err().code, "exists");
+        assert_eq!(Draft::create(&path).unwrap_err().code, "exists");
 
         // The name was taken while it was made.
         let path = home.path().join("late");
-        let (draft, mut file) = Draft::file(&path).unwrap();
+        let (draft, mut file) = Draft::create(&path).unwrap();
         file.write_all(b"two").unwrap();
         fs::write(&path, "first").unwrap();
-        assert_eq!(draft.keep().unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(draft.commit().unwrap_err().kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(fs::read_to_string(&path).unwrap(), "first");
         assert_eq!(names(home.path()), ["late", "new"], "what failed leaves nothing");
     }

@@ -3,7 +3,7 @@
 //! Keys and values are chosen by users, so they are escaped and long ones are shortened.
 
 use quipu_client::protocol::Rejection;
-use quipu_ledger::display::in_line;
+use quipu_ledger::display::escape_inline;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::result::{Outcome, Reason};
 
@@ -62,7 +62,7 @@ pub(crate) fn suffix(index: Option<u32>, operations: &[Operation]) -> String {
 
 /// A key or value in quotes, escaped and shortened.
 pub(crate) fn quoted(bytes: &[u8]) -> String {
-    let text = in_line(bytes);
+    let text = escape_inline(bytes);
     match text.char_indices().nth(MAX_SHOWN_CHARS) {
         Some((end, _)) => format!("'{}...'", text.get(..end).unwrap_or_default()),
         None => format!("'{text}'"),

@@ -25,7 +25,7 @@ pub(crate) fn bytes_json(bytes: &[u8]) -> Value {
 }
 
 /// Adds `fields` to a JSON object.
-pub(crate) fn with<const N: usize>(mut object: Value, fields: [(&str, Value); N]) -> Value {
+pub(crate) fn with_fields<const N: usize>(mut object: Value, fields: [(&str, Value); N]) -> Value {
     if let Value::Object(map) = &mut object {
         map.extend(fields.map(|(name, value)| (name.to_owned(), value)));
     }
@@ -89,7 +89,7 @@ pub(crate) fn read_version(text: &str) -> Result<Version, String> {
 }
 
 /// Reads `HEIGHT:HASH`.
-pub(crate) fn read_block_name(text: &str) -> Result<(Height, Hash), String> {
+pub(crate) fn read_block_ref(text: &str) -> Result<(Height, Hash), String> {
     let read = |text: &str| {
         let (height, hash) = text.split_once(':')?;
         Some((height.parse().ok()?, hash.parse().ok()?))
@@ -132,6 +132,6 @@ mod tests {
         assert!(read_duration("99999999999999999999h").is_err());
         assert!(read_version("1.2").is_ok());
         assert!(read_version("1").is_err());
-        assert!(read_block_name("1:zz").is_err());
+        assert!(read_block_ref("1:zz").is_err());
     }
 }

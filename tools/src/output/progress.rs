@@ -27,7 +27,7 @@ impl Progress {
     }
 
     fn with(output: Output, what: &'static str, bar: ProgressBar, shape: &str) -> Self {
-        if !output.is_watched() {
+        if !output.is_interactive() {
             return Self(None);
         }
         bar.set_draw_target(ProgressDrawTarget::stderr_with_hz(10));

@@ -44,7 +44,7 @@ pub(super) struct Cells {
 
 impl Cells {
     /// The number of cells that are not blank.
-    pub(super) fn filled(&self) -> usize {
+    pub(super) fn filled_count(&self) -> usize {
         self.cells.iter().filter(|cell| !is_blank(cell)).count()
     }
 
@@ -247,7 +247,7 @@ impl Scanner {
             Some(_) => too_long(self.opened, "opens a quoted field that is not closed within"),
             None => Problem::at(self.opened, "opens a quoted field that is never closed"),
         };
-        Err(problem.advise(QUOTE_ADVICE))
+        Err(problem.with_hint(QUOTE_ADVICE))
     }
 
     fn text_after_quote(&self, line: u64) -> Problem {
@@ -259,6 +259,6 @@ impl Scanner {
         } else {
             format!("opens a quoted field that is not closed: the next quote, in line {line}, has text after it")
         };
-        Problem::at(self.opened, text).advise(QUOTE_ADVICE)
+        Problem::at(self.opened, text).with_hint(QUOTE_ADVICE)
     }
 }

@@ -104,7 +104,7 @@ impl Text {
                 marked.name(),
                 given.name()
             );
-            return Err(Problem::whole(text).advise("omit --encoding"));
+            return Err(Problem::whole(text).with_hint("omit --encoding"));
         }
         let encoding = marked.or(given).unwrap_or_else(|| Encoding::guess(head));
         let is_utf8 = str::from_utf8(head).map_or_else(|error| error.error_len().is_none(), |_| true);
@@ -132,7 +132,7 @@ impl Text {
             } else {
                 "the file is truncated, or it is in another encoding; see --encoding"
             };
-            return Err(Problem::at(line, text).advise(advice));
+            return Err(Problem::at(line, text).with_hint(advice));
         }
         if self.ended {
             return Ok(None);

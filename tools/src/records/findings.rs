@@ -40,7 +40,7 @@ impl Problem {
     }
 
     /// Replaces the default hint, "correct the file".
-    pub(crate) fn advise(mut self, what: impl Display) -> Self {
+    pub(crate) fn with_hint(mut self, what: impl Display) -> Self {
         if let Self::Content { advice, .. } = &mut self {
             *advice = what.to_string();
         }
@@ -86,7 +86,7 @@ impl std::error::Error for Problem {}
 pub(crate) fn quoted(text: &str) -> String {
     let start: String = text.chars().take(QUOTED_CHARS).collect();
     let more = if start.len() < text.len() { "..." } else { "" };
-    format!("'{}{more}'", display::in_line(start.as_bytes()))
+    format!("'{}{more}'", display::escape_inline(start.as_bytes()))
 }
 
 /// A list of names for a message.

@@ -53,12 +53,15 @@ pub(super) fn find(
         .collect();
     candidates.sort_by_key(|(_, row)| row.line);
     let Some((&(sample, row), others)) = candidates.split_first() else {
-        return explain_absence(samples, key).map_or(Ok(None), Err);
+        return missing_header_error(samples, key).map_or(Ok(None), Err);
     };
-    check_rivals(sample, row, others, key)?;
+    check_ambiguity(sample, row, others, key)?;
     sample.check_rows_above(row, key, findings)?;
     if let Some(other) = samples.iter().find(|other| other.also_splits(sample, row)) {
-        let (used, other) = (name(sample.dialect.delimiter), name(other.dialect.delimiter));
+        let (used, other) = (
+            delimiter_name(sample.dialect.delimiter),
+            delimiter_name(other.dialect.delimiter),
+        );
         findings.warn(format!(
             "{used} is taken as the delimiter, but {other} also splits the rows evenly; --delimiter chooses"
         ));
@@ -77,7 +80,7 @@ pub(super) fn find(
     }))
 }
 
-fn name(delimiter: u8) -> String {
+fn delimiter_name(delimiter: u8) -> String {
     quoted(&char::from(delimiter).to_string())
 }
 
@@ -97,33 +100,36 @@ fn declared_delimiter(mut lines: Lines) -> Result<Option<u8>, Problem> {
 }
 
 /// Refuses the file if another row or delimiter also gives a plausible header.
-fn check_rivals(sample: &Sample, row: &Cells, others: &[(&Sample, &Cells)], key: &str) -> Result<(), Problem> {
+fn check_ambiguity(sample: &Sample, row: &Cells, others: &[(&Sample, &Cells)], key: &str) -> Result<(), Problem> {
     let key = quoted(key);
     for (other_sample, other) in others {
-        let (first, second) = (name(sample.dialect.delimiter), name(other_sample.dialect.delimiter));
+        let (first, second) = (
+            delimiter_name(sample.dialect.delimiter),
+            delimiter_name(other_sample.dialect.delimiter),
+        );
         if other.line == row.line && other.cells != row.cells {
             let text = format!("has the field {key} with either {first} or {second} as the delimiter");
-            return Err(Problem::at(row.line, text).advise("choose one with --delimiter"));
+            return Err(Problem::at(row.line, text).with_hint("choose one with --delimiter"));
         }
         let is_comparable = first == second || row.cells.len() == 1;
-        if is_comparable && other.filled() > row.span() {
+        if is_comparable && other.filled_count() > row.span() {
             let text = format!(
                 "and line {} both have the field {key}; either could be the header",
                 other.line
             );
-            return Err(Problem::at(row.line, text).advise("choose one with --header-line"));
+            return Err(Problem::at(row.line, text).with_hint("choose one with --header-line"));
         }
     }
     Ok(())
 }
 
 /// Says why no row names the key, from the row that looks most like a header.
-fn explain_absence(samples: Vec<Sample>, key: &str) -> Option<Problem> {
+fn missing_header_error(samples: Vec<Sample>, key: &str) -> Option<Problem> {
     let tables = samples.iter().filter_map(Sample::first_table_row);
-    let table = tables.min_by_key(|row| (row.line, std::cmp::Reverse(row.filled())));
+    let table = tables.min_by_key(|row| (row.line, std::cmp::Reverse(row.filled_count())));
     let first = samples
         .iter()
-        .find_map(|sample| sample.rows.iter().find(|row| row.filled() > 0));
+        .find_map(|sample| sample.rows.iter().find(|row| row.filled_count() > 0));
     let table_line = table.map_or(u64::MAX, |row| row.line);
     let missing = table.or(first).map(|row| {
         if row.cells.as_slice().contains('\0') {
@@ -131,11 +137,12 @@ fn explain_absence(samples: Vec<Sample>, key: &str) -> Option<Problem> {
                 row.line,
                 "contains NUL bytes, so it is binary data or in an unknown encoding",
             )
-            .advise("give a CSV or JSON file, or name its encoding with --encoding");
+            .with_hint("give a CSV or JSON file, or name its encoding with --encoding");
         }
         let text = format!("has no field {}; it has {}", quoted(key), listed(row.cells.iter()));
-        Problem::at(row.line, text)
-            .advise("the file needs a header row that names this field; see also --delimiter, --header-line, --format")
+        Problem::at(row.line, text).with_hint(
+            "the file needs a header row that names this field; see also --delimiter, --header-line, --format",
+        )
     });
     let errors = samples.into_iter().filter_map(|sample| sample.error);
     let error = errors
@@ -182,7 +189,8 @@ impl Sample {
     fn first_table_row(&self) -> Option<&Cells> {
         let widths = self.rows.iter().skip(1).map(|next| Some(next.cells.len()));
         let mut pairs = self.rows.iter().zip(widths.chain([None]));
-        let found = pairs.find(|(row, next)| row.filled() > 1 && next.is_none_or(|width| width == row.cells.len()));
+        let found =
+            pairs.find(|(row, next)| row.filled_count() > 1 && next.is_none_or(|width| width == row.cells.len()));
         found.map(|(row, _)| row)
     }
 
@@ -200,16 +208,18 @@ impl Sample {
     /// it is a `#` comment, or a label with a value that an empty row sets apart.
     fn check_rows_above(&self, header: &Cells, key: &str, findings: &mut Findings) -> Result<(), Problem> {
         let above: Vec<&Cells> = self.rows.iter().take_while(|row| row.line < header.line).collect();
-        let last = above.iter().rfind(|row| row.filled() > 0);
+        let last = above.iter().rfind(|row| row.filled_count() > 0);
         let set_apart = last.is_some_and(|row| row.line.saturating_add(1) < header.line);
         // A key name in another letter case may be a value, such as the code `ID`, so titles must be clearer then.
         let is_exact = header.cells.iter().any(|cell| cell.trim() == key);
         let is_title = |row: &Cells| {
-            let (text, is_shorter) = (row.cells.as_slice(), row.filled() < header.filled());
+            let (text, is_shorter) = (row.cells.as_slice(), row.filled_count() < header.filled_count());
             if is_exact {
-                is_shorter || text.starts_with('#') || (set_apart && row.filled() <= 2)
+                is_shorter || text.starts_with('#') || (set_apart && row.filled_count() <= 2)
             } else {
-                row.filled() == 0 || text.starts_with("# ") || (is_shorter && (set_apart || row.filled() == 1))
+                row.filled_count() == 0
+                    || text.starts_with("# ")
+                    || (is_shorter && (set_apart || row.filled_count() == 1))
             }
         };
         let line = header.line;
@@ -217,7 +227,7 @@ impl Sample {
             let (key, names) = (quoted(key), listed(row.cells.iter()));
             let text = format!("has no field {key}; it has {names}. Line {line} has it, but may be data");
             let advice = format!("if line {line} is the header, pass --header-line {line}");
-            return Err(Problem::at(row.line, text).advise(advice));
+            return Err(Problem::at(row.line, text).with_hint(advice));
         }
         let malformed_above = self.error.as_ref().is_some_and(|(at, _)| (1..line).contains(at));
         if last.is_some() || malformed_above {

@@ -74,7 +74,7 @@ impl Input {
     }
 
     /// Converts an error in this input into a command-line error that names the file.
-    pub(crate) fn refuse(&self, problem: Problem) -> Failure {
+    pub(crate) fn to_cli_error(&self, problem: Problem) -> Failure {
         match problem {
             Problem::Io(error) => Failure::file(self.name(), "read", &error),
             Problem::Content { ref advice, .. } => Failure::usage(format!("{}: {problem}", self.name().display()))
@@ -87,11 +87,16 @@ impl Input {
         let Origin::File(before) = &self.0.origin else {
             return Ok(());
         };
-        let now = self.0.file.metadata().map_err(|error| self.refuse(error.into()))?;
+        let now = self
+            .0
+            .file
+            .metadata()
+            .map_err(|error| self.to_cli_error(error.into()))?;
         if (now.len(), now.modified().ok()) == (before.len(), before.modified().ok()) {
             return Ok(());
         }
-        Err(self.refuse(Problem::whole("changed while it was checked").advise("try again when it is complete")))
+        Err(self
+            .to_cli_error(Problem::whole("changed while it was checked").with_hint("try again when it is complete")))
     }
 
     pub(super) fn is_named_csv(&self) -> bool {
@@ -145,7 +150,7 @@ impl Pipe {
         if self.copied > self.limit {
             let text = format!("is longer than {} MiB, the limit for a pipe", self.limit >> 20);
             return Err(Problem::whole(text)
-                .advise("save it to a file and pass the file's path")
+                .with_hint("save it to a file and pass the file's path")
                 .into());
         }
         Ok(())

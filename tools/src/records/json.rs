@@ -35,7 +35,7 @@ pub(super) fn detect(mut lines: Lines, named_csv: bool) -> Result<Format, Proble
     let mut rows = sample.split(['\r', '\n']).map(str::trim);
     let first = rows.next().unwrap_or_default();
     if first.starts_with("```") {
-        return Err(Problem::at(first_line, "is a Markdown code fence").advise("remove both fences"));
+        return Err(Problem::at(first_line, "is a Markdown code fence").with_hint("remove both fences"));
     }
     let second = sample.chars().skip(1).find(|letter| !letter.is_whitespace());
     let is_cut_off = first.len() == sample.trim_end().len() && sample.len() >= DETECTION_BYTES;
@@ -55,7 +55,7 @@ pub(super) fn detect(mut lines: Lines, named_csv: bool) -> Result<Format, Proble
 pub(super) struct Objects {
     lines: Lines,
     /// `None` for NDJSON.
-    place: Option<Place>,
+    position: Option<Place>,
 }
 
 /// The parser's position between the records of a JSON document: the last token read. The numbers are the line of the
@@ -75,11 +75,11 @@ enum Place {
 impl Objects {
     pub(super) fn new(lines: Lines, format: Format) -> Self {
         let place = (format == Format::Json).then_some(Place::Top);
-        Self { lines, place }
+        Self { lines, position: place }
     }
 
     pub(super) fn next(&mut self) -> Result<Option<Row>, Problem> {
-        match self.place {
+        match self.position {
             Some(place) => self.next_in_document(place),
             None => self.next_line(),
         }
@@ -120,7 +120,7 @@ impl Objects {
         match place {
             Place::Top => Ok(None),
             Place::Bracket(opened) | Place::Element(opened) | Place::Comma(opened) => {
-                Err(Problem::at(opened, "opens a JSON array that is never closed").advise("is the file truncated?"))
+                Err(Problem::at(opened, "opens a JSON array that is never closed").with_hint("is the file truncated?"))
             }
         }
     }
@@ -145,7 +145,7 @@ impl Objects {
                 _ => {}
             }
         }
-        self.place = Some(after);
+        self.position = Some(after);
         validate(&text, line)?;
         row(compact(&text).map_err(|what| Problem::at(line, what))?, line).map(Some)
     }
@@ -162,7 +162,7 @@ fn validate_start(text: &str, line: u64) -> Result<(), Problem> {
 fn validate(text: &str, line: u64) -> Result<(), Problem> {
     serde_json::from_str::<IgnoredAny>(text).map_err(|error| syntax_error(text, line, &error))?;
     if !text.trim_start().starts_with('{') {
-        return Err(Problem::at(line, "is not a JSON object").advise("for an array of objects, pass --format json"));
+        return Err(Problem::at(line, "is not a JSON object").with_hint("for an array of objects, pass --format json"));
     }
     Ok(())
 }

@@ -79,7 +79,7 @@ impl Row {
     /// The field with exactly this name; see [`Self::find`]. A CSV cell or a JSON string gives its text, and
     /// `{"hex": ...}` the bytes. Other JSON values are returned as written, except `null`, which is refused.
     pub(crate) fn bytes(&self, name: &str) -> Result<Vec<u8>, Problem> {
-        let written = self.written(name)?;
+        let written = self.raw_field(name)?;
         match self.content {
             Content::Cells(..) => Ok(written.into()),
             Content::Object(..) => json::bytes(written)
@@ -89,7 +89,7 @@ impl Row {
 
     /// The field as a key, and whether white space was removed around it. That is done only in CSV.
     pub(crate) fn key(&self, name: &str) -> Result<(Vec<u8>, bool), Problem> {
-        let written = self.written(name)?;
+        let written = self.raw_field(name)?;
         let refuse = |what| {
             Err(Problem::at(
                 self.line,
@@ -108,7 +108,7 @@ impl Row {
         }
     }
 
-    fn written(&self, name: &str) -> Result<&str, Problem> {
+    fn raw_field(&self, name: &str) -> Result<&str, Problem> {
         let field = self.fields().find(|(known, _)| *known == name);
         field.map(|(_, written)| written).ok_or_else(|| {
             let text = format!("has no field {}; it has {}", quoted(name), listed(self.names()));
@@ -128,12 +128,12 @@ impl Row {
 }
 
 /// Normalises a field name: trimmed and in lower case.
-pub(super) fn fold(name: &str) -> String {
+pub(super) fn normalise_name(name: &str) -> String {
     name.trim_matches(is_padding).to_lowercase()
 }
 
 pub(super) fn same_name(one: &str, other: &str) -> bool {
-    one == other || (!other.is_empty() && fold(one) == fold(other))
+    one == other || (!other.is_empty() && normalise_name(one) == normalise_name(other))
 }
 
 /// The index of `wanted` in `names`, which are in `line`. An exact match wins over all others.
@@ -150,7 +150,7 @@ pub(super) fn position(names: &[&str], wanted: &str, line: u64) -> Result<Option
         (None, _) => {
             let names = listed(matches.iter().map(|(_, name)| *name));
             let text = format!("has several fields that match {}: {names}", quoted(wanted));
-            Err(Problem::at(line, text).advise("spell the name exactly as the file does"))
+            Err(Problem::at(line, text).with_hint("spell the name exactly as the file does"))
         }
     }
 }

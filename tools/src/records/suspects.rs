@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::cells::{Cells, is_blank};
 use super::header::Header;
-use super::row::fold;
+use super::row::normalise_name;
 use super::{Findings, Problem, ReadOptions, quoted};
 
 /// Labels of a row of totals, in lower case.
@@ -48,7 +48,13 @@ pub(super) struct Suspects {
 impl Suspects {
     pub(super) fn new(header: &Header, key_column: usize, options: &ReadOptions) -> Self {
         Self {
-            names: header.row.cells.iter().take(header.row.span()).map(fold).collect(),
+            names: header
+                .row
+                .cells
+                .iter()
+                .take(header.row.span())
+                .map(normalise_name)
+                .collect(),
             written_header: header.row.cells.as_slice().to_owned(),
             key_column,
             delimiter: header.dialect.delimiter.into(),
@@ -71,10 +77,10 @@ impl Suspects {
             findings.warn_at(row.line, "is a sep= line and is skipped; --keep-all-rows keeps it");
             return Ok(true);
         }
-        if !row.cells.iter().any(|cell| fold(cell) == key_name) {
+        if !row.cells.iter().any(|cell| normalise_name(cell) == key_name) {
             return Ok(false);
         }
-        let cells: Vec<String> = row.cells.iter().take(row.span()).map(fold).collect();
+        let cells: Vec<String> = row.cells.iter().take(row.span()).map(normalise_name).collect();
         // In a single column, another letter case is more likely a value, such as the code `ID` below `id`.
         if cells == self.names && (cells.len() > 1 || row.cells.as_slice() == self.written_header) {
             findings.warn_at(row.line, "repeats the header and is skipped; --keep-all-rows keeps it");
@@ -82,14 +88,14 @@ impl Suspects {
         }
         let cells: BTreeSet<&String> = cells.iter().filter(|cell| !cell.is_empty()).collect();
         let shared = self.names.iter().filter(|name| cells.contains(name)).count();
-        let key = fold(row.cells.get(self.key_column).unwrap_or_default());
+        let key = normalise_name(row.cells.get(self.key_column).unwrap_or_default());
         let has_many_names = shared > 1 && shared > self.names.len() / 2;
         if has_many_names && (shared == self.names.len() || self.names.contains(&key)) {
             return Err(Problem::at(
                 row.line,
                 "looks like a second header, with other columns or another order",
             )
-            .advise("split the file there; if the line is a record, pass --keep-all-rows"));
+            .with_hint("split the file there; if the line is a record, pass --keep-all-rows"));
         }
         if has_many_names {
             findings.warn_at(row.line, "has several column names as values; is it a second header?");
@@ -116,22 +122,22 @@ impl Suspects {
     }
 
     fn check_footer(&mut self, row: &Cells, findings: &mut Findings) -> Result<(), Problem> {
-        let (line, filled) = (row.line, row.filled());
+        let (line, filled) = (row.line, row.filled_count());
         let label = row.cells.iter().find(|cell| !is_blank(cell)).unwrap_or_default();
         let key = row.cells.get(self.key_column).unwrap_or_default().trim();
         let has_gaps = filled < self.names.iter().filter(|name| !name.is_empty()).count();
-        let folded = fold(label);
+        let folded = normalise_name(label);
         let is_total = TOTALS.contains(&folded.trim_end_matches(':'));
         let first_word = folded.split([' ', ':']).next().unwrap_or_default();
         let is_first = self.last_key.is_empty();
         // Detect a row with a single value whose pattern differs from that of the previous key.
         let is_odd = has_gaps || (key.contains(' ') && !self.keys_have_spaces);
-        let is_lone = filled == 1 && is_odd && !is_first && shape(key) != shape(&self.last_key);
+        let is_lone = filled == 1 && is_odd && !is_first && key_pattern(key) != key_pattern(&self.last_key);
         let is_rule = key.len() > 1 && row.cells.as_slice().bytes().all(|byte| b"-=+:` ".contains(&byte));
         let underlines = |cell: &str| cell.is_empty() || cell.contains("--") || cell.contains("==");
         let refuse = |what| {
             let advice = format!("pass --skip-lines {line} to ignore it, or --keep-all-rows if it is a record");
-            Err(Problem::at(line, format!("{what}: {}", quoted(label))).advise(advice))
+            Err(Problem::at(line, format!("{what}: {}", quoted(label))).with_hint(advice))
         };
         if is_total && key.is_empty() {
             return refuse("looks like a row of totals");
@@ -188,8 +194,8 @@ impl Suspects {
         let is_exact = widths().all(|fields| fields == width);
         // Extra delimiters may come before or after the key, so its place is counted from either end.
         let after_key = width.saturating_sub(self.key_column).saturating_sub(1);
-        let from_start = common_shape(lines().filter_map(|line| line.split(self.delimiter).nth(self.key_column)));
-        let from_end = common_shape(lines().filter_map(|line| line.rsplit(self.delimiter).nth(after_key)));
+        let from_start = common_key_pattern(lines().filter_map(|line| line.split(self.delimiter).nth(self.key_column)));
+        let from_end = common_key_pattern(lines().filter_map(|line| line.rsplit(self.delimiter).nth(after_key)));
         let shapes: Vec<String> = from_start.into_iter().chain(from_end).collect();
         // With two columns, the lines of an address or a letter have all fields by chance.
         let is_strong = |shape: &String| match (width > 2, shape.contains('9')) {
@@ -199,7 +205,7 @@ impl Suspects {
         if shapes.iter().any(is_strong) {
             let text = format!("opens a quoted field that joins {count} lines, each of which looks like a record");
             return Err(Problem::at(row.line, text)
-                .advise("correct the stray quotes, or pass --allow-multiline if the lines are one record"));
+                .with_hint("correct the stray quotes, or pass --allow-multiline if the lines are one record"));
         }
         if is_exact || !shapes.is_empty() {
             let text = "starts a record of several lines that each have all fields; check it for stray quotes";
@@ -217,13 +223,13 @@ fn number(cell: &str) -> Option<f64> {
 }
 
 /// The pattern of the keys, if they all have the same one.
-fn common_shape(keys: impl Iterator<Item = impl AsRef<str>>) -> Option<String> {
-    let mut shapes = keys.map(|key| shape(key.as_ref()));
+fn common_key_pattern(keys: impl Iterator<Item = impl AsRef<str>>) -> Option<String> {
+    let mut shapes = keys.map(|key| key_pattern(key.as_ref()));
     shapes.next().filter(|first| shapes.all(|shape| shape == *first))
 }
 
 /// The pattern of a key, with `a` for a run of letters and `9` for a run of digits: `INV-204` gives `a-9`.
-fn shape(key: &str) -> String {
+fn key_pattern(key: &str) -> String {
     let mut classes: Vec<char> = (key.trim().trim_matches('"').chars())
         .map(|letter| match letter {
             _ if letter.is_numeric() => '9',

@@ -57,7 +57,7 @@ impl Table {
                 "" => "has more than one column without a name".to_owned(),
                 _ => format!("names the field {} twice", quoted(twice)),
             };
-            return Err(Problem::at(line, text).advise("give each column a name of its own"));
+            return Err(Problem::at(line, text).with_hint("give each column a name of its own"));
         }
         let names: Vec<&str> = columns.iter().map(|(_, name)| name.as_str()).collect();
         let found = position(&names, key, line)?;
@@ -87,7 +87,7 @@ impl Table {
 
     pub(super) fn next(&mut self, findings: &mut Findings) -> Result<Option<Row>, Problem> {
         while let Some(row) = self.reader.next()? {
-            if row.filled() == 0 || self.suspects.is_repeated_header(&row, findings)? {
+            if row.filled_count() == 0 || self.suspects.is_repeated_header(&row, findings)? {
                 continue;
             }
             self.check_width(&row)?;
@@ -125,7 +125,7 @@ fn wrong_width(line: u64, width: usize, expected: usize, source: &str) -> Proble
         "add the missing fields"
     };
     Problem::at(line, format!("has {width} field{plural}, but {source} has {expected}"))
-        .advise(format!("{cause}; if the line is not data, pass --skip-lines {line}"))
+        .with_hint(format!("{cause}; if the line is not data, pass --skip-lines {line}"))
 }
 
 /// Whether a column name has white space around it that the rows do not share. `header.row` has lost it already.
@@ -166,12 +166,12 @@ fn drop_empty_columns(
             if has_unnamed_field || (index >= header.row.span() && !is_first_row) {
                 let advice = "give the column a name, or put fields that contain the delimiter in double quotes; see \
                               also --keep-empty-columns";
-                return Err(Problem::at(row.line, text).advise(advice));
+                return Err(Problem::at(row.line, text).with_hint(advice));
             }
             has_unnamed_field = true;
             findings.warn(format!("line {} {text}; the field's name is \"\"", row.line));
         }
-        is_first_row &= row.filled() == 0;
+        is_first_row &= row.filled_count() == 0;
     }
     if !empty.is_empty() {
         findings.note(format!("columns without a name or values are ignored: {}", empty.len()));

@@ -61,7 +61,7 @@ pub(super) fn open(input: &Input, compression: Option<Compression>) -> Result<Un
     rest.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
     for (offset, signature, kind, advice) in SIGNATURES {
         if head.get(*offset..).is_some_and(|bytes| bytes.starts_with(signature)) {
-            return Err(Problem::whole(format!("is {kind}, not CSV or JSON")).advise(advice));
+            return Err(Problem::whole(format!("is {kind}, not CSV or JSON")).with_hint(advice));
         }
     }
     let head = Cursor::new(head);
@@ -81,13 +81,13 @@ impl Read for Gunzip {
                 io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => format!("is a corrupt gzip file: {error}"),
                 _ => return error,
             };
-            Problem::whole(text).advise("copy or download it again").into()
+            Problem::whole(text).with_hint("copy or download it again").into()
         })?;
         self.produced = self.produced.saturating_add(count as u64);
         let consumed = self.decoder.get_ref().position;
         if self.produced > GZIP_ALLOWANCE.max(consumed.saturating_mul(MAX_GZIP_RATIO)) {
             let text = format!("expands to more than {MAX_GZIP_RATIO} times its size, the limit for gzip");
-            let problem = Problem::whole(text).advise("if you trust the file, unpack it first");
+            let problem = Problem::whole(text).with_hint("if you trust the file, unpack it first");
             return Err(problem.into());
         }
         Ok(count)

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 
 use super::origin::Origin;
 use crate::error::Failure;
-use crate::output::format::{time_text, with};
+use crate::output::format::{time_text, with_fields};
 use crate::rpc::origin::short_list;
-use crate::session::unexpected;
+use crate::session::unexpected_response;
 
 /// An executed block with the results of its transactions.
 pub(crate) struct Executed {
@@ -20,14 +20,14 @@ pub(crate) struct Executed {
 }
 
 /// Decodes a block response into the block, if the node has executed it, and the node's last executed height.
-pub(crate) fn read(answer: Answer) -> Result<(Option<Executed>, Height), Failure> {
+pub(crate) fn decode_block_response(answer: Answer) -> Result<(Option<Executed>, Height), Failure> {
     let Answer::Block {
         block,
         outcomes,
         height,
     } = answer
     else {
-        return Err(unexpected(&answer));
+        return Err(unexpected_response(&answer));
     };
     let Some(bytes) = block else { return Ok((None, height)) };
     let block = block::Block::decode(&bytes).map_err(|error| {
@@ -42,12 +42,12 @@ pub(crate) fn read(answer: Answer) -> Result<(Option<Executed>, Height), Failure
 impl Executed {
     /// The JSON form used by `block show` and `watch`. `origins` has one entry per transaction, in order.
     pub(crate) fn detailed_json(&self, origins: &[Origin]) -> Value {
-        let details = self.receipts(origins);
+        let details = self.statuses(origins);
         let details = details.map(|(receipt, origin)| Origin::transaction_json(Some(origin), &receipt));
-        with(self.json(), [("transaction_details", details.collect())])
+        with_fields(self.json(), [("transaction_details", details.collect())])
     }
 
-    fn receipts<'a>(&self, origins: &'a [Origin]) -> impl Iterator<Item = (Receipt, &'a Origin)> {
+    fn statuses<'a>(&self, origins: &'a [Origin]) -> impl Iterator<Item = (Receipt, &'a Origin)> {
         let (height, block) = (self.block.header().height, self.block.hash());
         let transactions = (0..).zip(origins).zip(&self.outcomes);
         transactions.map(move |((position, origin), outcome)| {
@@ -111,7 +111,7 @@ impl Executed {
             let (sender, summary) = (origin.sender_text(), origin.summary(receipt.outcome));
             format!("\n  {position}\t{}\t{outcome}\t{sender}\t{summary}", receipt.id)
         };
-        self.receipts(origins).map(line).collect()
+        self.statuses(origins).map(line).collect()
     }
 
     /// One line, for `watch`. If the block has transactions, a fifth column describes the first few.
@@ -131,7 +131,7 @@ impl Executed {
         };
         let (time, hash) = (time_text(header.time), self.block.hash());
         let line = format!("{}\t{time}\t{hash}\t{what}", header.height);
-        let transactions: Vec<_> = self.receipts(origins).collect();
+        let transactions: Vec<_> = self.statuses(origins).collect();
         if transactions.is_empty() {
             return line;
         }

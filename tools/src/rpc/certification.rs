@@ -14,22 +14,22 @@ use quipu_node::clock;
 use serde_json::{Value, json};
 
 use crate::error::{Exit, Failure};
-use crate::output::format::{read_block_name, read_duration, time_text, with};
+use crate::output::format::{read_block_ref, read_duration, time_text, with_fields};
 use crate::rpc::recoveries;
 use crate::session::Session;
 
 /// Delay between polls for a certificate.
-const PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Timeout of a request for a fresh block.
-const REFRESH_WAIT: Duration = Duration::from_secs(1);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Requirements that a proof file must meet.
 #[derive(Args, Debug)]
 pub(crate) struct Demanded {
     /// A block that you know from a trusted source to be in the chain (default: trust only the genesis). Nodes that
     /// left the network before this block then cannot forge a proof.
-    #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name)]
+    #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_ref)]
     trust: Option<(Height, Hash)>,
     /// Reject the proof if its certified block is older than this, by this machine's clock (default: no limit).
     #[arg(long, value_name = "TIME", value_parser = read_duration)]
@@ -37,13 +37,13 @@ pub(crate) struct Demanded {
 }
 
 impl Demanded {
-    pub(crate) fn demands(&self) -> Demands {
-        demands(self.trust, self.max_age)
+    pub(crate) fn policy(&self) -> Demands {
+        verify_policy(self.trust, self.max_age)
     }
 }
 
 /// Builds the verification policy from the values of `--trust` and `--max-age`.
-pub(crate) fn demands(trust: Option<(Height, Hash)>, max_age: Option<Duration>) -> Demands {
+pub(crate) fn verify_policy(trust: Option<(Height, Hash)>, max_age: Option<Duration>) -> Demands {
     Demands {
         trust,
         not_before: max_age.map(ago),
@@ -58,17 +58,22 @@ fn ago(age: Duration) -> TimeMs {
 
 /// Repeats `call` until a quorum has certified the block that the proof needs, or `wait` elapses. `what` names the
 /// subject in the error message.
-pub(crate) async fn ask(session: &Session, call: Call, wait: Duration, what: &str) -> Result<Answer, Failure> {
+pub(crate) async fn request_certified(
+    session: &Session,
+    call: Call,
+    wait: Duration,
+    what: &str,
+) -> Result<Answer, Failure> {
     let begun = Instant::now();
     let mut is_first_attempt = true;
     loop {
         let left = wait.saturating_sub(begun.elapsed());
         match session.call(call.clone(), left).await? {
-            Answer::NotCertified if left > PAUSE => {
+            Answer::NotCertified if left > POLL_INTERVAL => {
                 if std::mem::take(&mut is_first_attempt) && matches!(call, Call::ProveState { .. }) {
-                    extend_new_chain(session, left.div_f32(4.0).min(REFRESH_WAIT)).await;
+                    extend_new_chain(session, left.div_f32(4.0).min(REFRESH_TIMEOUT)).await;
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Answer::NotCertified => {
                 let text = format!("{what} is committed, but a quorum has not certified its result yet");
@@ -86,15 +91,15 @@ pub(crate) async fn ask(session: &Session, call: Call, wait: Duration, what: &st
 /// would otherwise never produce the block that a state proof needs.
 async fn extend_new_chain(session: &Session, wait: Duration) {
     let newest = session.call(Call::Block { height: None }, wait).await;
-    if let Ok((Some(newest), _)) = newest.and_then(crate::rpc::block::read)
+    if let Ok((Some(newest), _)) = newest.and_then(crate::rpc::block::decode_block_response)
         && newest.block.header().executed.height == Height::ZERO
     {
-        ask_for_block(session, newest.block.header().time.plus(1), wait).await;
+        request_fresh_block(session, newest.block.header().time.plus(1), wait).await;
     }
 }
 
 /// Asks the leader for a block dated `time` or later. The caller's next request shows whether there is one.
-async fn ask_for_block(session: &Session, time: TimeMs, wait: Duration) {
+async fn request_fresh_block(session: &Session, time: TimeMs, wait: Duration) {
     // The lookup makes the leader add a block, to decide whether a transaction that expires at `time` can still be
     // executed.
     let lookup = Call::Lookup {
@@ -124,12 +129,12 @@ pub(crate) async fn fetch_fresh<T>(
     let mut verdict = fetch(wait).await?;
     while let Err(ProofFault::Certification(ReceiptFault::TooOld { not_before, .. })) = verdict
         && can_refresh
-        && left() > PAUSE
+        && left() > POLL_INTERVAL
     {
-        ask_for_block(session, not_before.max(recently), left().min(REFRESH_WAIT)).await;
-        tokio::time::sleep(PAUSE).await;
+        request_fresh_block(session, not_before.max(recently), left().min(REFRESH_TIMEOUT)).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         verdict = match fetch(left()).await {
-            Err(_) if left() <= PAUSE => break,
+            Err(_) if left() <= POLL_INTERVAL => break,
             fetched => fetched?,
         };
     }
@@ -137,14 +142,14 @@ pub(crate) async fn fetch_fresh<T>(
 }
 
 /// The error for a failed verification. `what` is `receipt` or `proof`, and `from` names the file or node it came from.
-pub(crate) fn refused(from: &str, what: &str, fault: &ProofFault) -> Failure {
-    let (code, message) = if fault.is_lie() {
+pub(crate) fn verification_error(from: &str, what: &str, fault: &ProofFault) -> Failure {
+    let (code, message) = if fault.is_invalid() {
         (
             format!("false_{what}"),
             format!("{from}: the {what} is invalid: {fault}"),
         )
     } else {
-        let message = format!("{from}: the {what} is insufficient: {}", said(fault));
+        let message = format!("{from}: the {what} is insufficient: {}", describe_error(fault));
         ("not_proven".to_owned(), message)
     };
     let hint = match fault {
@@ -167,7 +172,7 @@ pub(crate) fn refused(from: &str, what: &str, fault: &ProofFault) -> Failure {
 }
 
 /// Formats the error, with timestamps as dates.
-fn said(fault: &ProofFault) -> String {
+fn describe_error(fault: &ProofFault) -> String {
     match fault {
         ProofFault::Certification(ReceiptFault::TooOld { time, not_before }) => format!(
             "its certified block is dated {}, which is before {}",
@@ -179,9 +184,9 @@ fn said(fault: &ProofFault) -> String {
 }
 
 /// The certification fields in the JSON output of a verified receipt or proof.
-pub(crate) fn fields(certified: &Certified) -> [(&'static str, Value); 5] {
+pub(crate) fn json_fields(certified: &Certified) -> [(&'static str, Value); 5] {
     let signer = |signer: &Signer| json!({"node": signer.node, "organisation": signer.organisation});
-    let block = with(
+    let block = with_fields(
         block_json(certified.block),
         [("time", json!(time_text(certified.time)))],
     );
@@ -199,7 +204,7 @@ fn block_json(block: BlockId) -> Value {
 }
 
 /// The certification lines in the text output of a verified receipt or proof. Each starts with a line break.
-pub(crate) fn lines(certified: &Certified) -> String {
+pub(crate) fn text_lines(certified: &Certified) -> String {
     let Certified {
         block, in_force, time, ..
     } = certified;

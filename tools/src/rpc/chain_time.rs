@@ -15,11 +15,14 @@ use crate::output::format::time_text;
 use crate::session::Session;
 
 /// Default timeout for reading the chain's time. If no node responds, the command's main request reports the error.
-pub(crate) const WAIT: Duration = Duration::from_secs(5);
+pub(crate) const CHAIN_TIME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The chain's time, if it is ahead of this machine's clock. Warns if it is far ahead.
 pub(crate) async fn if_ahead(session: &Session, output: Output) -> Option<TimeMs> {
-    let time = session.client.chain_time(session.timeout.unwrap_or(WAIT)).await?;
+    let time = session
+        .client
+        .chain_time(session.timeout.unwrap_or(CHAIN_TIME_TIMEOUT))
+        .await?;
     let ahead_ms = time.since(clock::wall());
     if ahead_ms > CHAIN_AHEAD_WARNING_MS {
         output.note(format_args!(

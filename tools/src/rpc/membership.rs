@@ -22,7 +22,7 @@ pub(crate) struct InForce {
 
 impl InForce {
     /// Extracts the membership from `block`. Fails if it is not a membership block.
-    pub(crate) fn of(block: Block) -> Result<Self, Failure> {
+    pub(crate) fn from_block(block: Block) -> Result<Self, Failure> {
         let Some(membership) = block.membership().cloned() else {
             return Err(Failure::general(
                 "protocol",
@@ -38,9 +38,9 @@ impl InForce {
             Answer::Unavailable(unavailable) => return Err(unavailable.into()),
             answer => answer,
         };
-        let (found, _) = crate::rpc::block::read(answer)?;
+        let (found, _) = crate::rpc::block::decode_block_response(answer)?;
         let found = found.ok_or_else(|| Failure::general("protocol", "the node has no membership"))?;
-        Self::of(found.block)
+        Self::from_block(found.block)
     }
 
     /// Connects to the network given on the command line and reads its membership.
@@ -51,12 +51,12 @@ impl InForce {
 
     /// Returns the active membership and a client for its nodes. If no node responds within `wait`, returns the genesis
     /// membership and the session's client, which knows about rotated keys.
-    pub(crate) async fn or_founders(session: &Session, wait: Duration) -> Result<(Membership, Client), Failure> {
+    pub(crate) async fn read_or_genesis(session: &Session, wait: Duration) -> Result<(Membership, Client), Failure> {
         session.client.resolve_names().await;
         let Ok(Self { membership, .. }) = Self::read(&session.client, wait).await else {
             return Ok((session.genesis.membership().clone(), session.client.clone()));
         };
-        let client = session.towards(&membership)?;
+        let client = session.client_for(&membership)?;
         Ok((membership, client))
     }
 

@@ -5,7 +5,7 @@ pub(crate) mod fetch;
 use quipu_client::protocol::Receipt;
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::block::Block;
-use quipu_ledger::display::in_line;
+use quipu_ledger::display::escape_inline;
 use quipu_ledger::membership::{Member, Membership};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::result::Outcome;
@@ -13,9 +13,9 @@ use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::api::http::{operations_json, outlines_json};
 use serde_json::{Value, json};
 
-use crate::commands::data::tx::receipt_json;
+use crate::commands::data::tx::status_json;
 use crate::output::describe;
-use crate::output::format::{bytes_json, time_text, with};
+use crate::output::format::{bytes_json, time_text, with_fields};
 
 /// Maximum number of items shown in a one-line list. The rest are counted.
 const MAX_LISTED: usize = 3;
@@ -45,7 +45,7 @@ impl Origin {
     /// The member's name and organisation, or the key of a sender that was not a member.
     pub(crate) fn sender_text(&self) -> String {
         match &self.member {
-            Some(member) => in_line(format!("{} ({})", member.name, member.organisation).as_bytes()),
+            Some(member) => escape_inline(format!("{} ({})", member.name, member.organisation).as_bytes()),
             None => format!("{} (not a member)", self.transaction.body().sender),
         }
     }
@@ -81,7 +81,7 @@ impl Origin {
         text += &line("member", &self.sender_text());
         text += &line("sender", &body.sender.to_string());
         if !body.memo.is_empty() {
-            text += &line("memo", &in_line(&body.memo));
+            text += &line("memo", &escape_inline(&body.memo));
         }
         for (index, operation) in (0..).zip(&body.operations) {
             let mut described = describe::operation(operation);
@@ -101,16 +101,16 @@ impl Origin {
     pub(crate) fn transaction_json(origin: Option<&Self>, receipt: &Receipt) -> Value {
         let operations = origin.map(|origin| operations_json(origin.operations()));
         let memo = origin.map(|origin| bytes_json(&origin.transaction.body().memo));
-        let json = with(receipt_json(receipt), Self::fields(origin));
-        with(json, [("operations", operations.into()), ("memo", memo.into())])
+        let json = with_fields(status_json(receipt), Self::fields(origin));
+        with_fields(json, [("operations", operations.into()), ("memo", memo.into())])
     }
 
     /// Adds the origin's fields to a history entry. Without an origin, they are null.
     pub(crate) fn add_to_entry(origin: Option<&Self>, entry: Value) -> Value {
         let outlines = origin.map(|origin| outlines_json(origin.operations()));
         let count = origin.map(|origin| origin.operations().len().to_string());
-        let entry = with(entry, Self::fields(origin));
-        with(
+        let entry = with_fields(entry, Self::fields(origin));
+        with_fields(
             entry,
             [("operations", outlines.into()), ("operation_count", count.into())],
         )
@@ -163,7 +163,7 @@ mod tests {
         };
         assert_eq!(origin.sender_text(), format!("{sender} (not a member)"));
         assert_eq!(
-            with(json!({}), Origin::fields(Some(&origin))),
+            with_fields(json!({}), Origin::fields(Some(&origin))),
             json!({"time": "7", "sender": sender, "member": null, "organisation": null})
         );
     }

@@ -17,23 +17,30 @@ use crate::output::format::time_text;
 
 /// Returns the recoveries up to the membership block at `height`, oldest first, by following the membership blocks
 /// backwards.
-pub(crate) async fn up_to(client: &Client, height: Height, wait: Duration) -> Result<Vec<Recovered>, Failure> {
+pub(crate) async fn fetch_recoveries(
+    client: &Client,
+    height: Height,
+    wait: Duration,
+) -> Result<Vec<Recovered>, Failure> {
     let mut found = Vec::new();
     let mut next = Some(height);
     while let Some(height) = next {
         let answer = client.call(Call::Block { height: Some(height) }, wait).await?;
-        let Some(block) = crate::rpc::block::read(answer)?.0.map(|executed| executed.block) else {
+        let Some(block) = crate::rpc::block::decode_block_response(answer)?
+            .0
+            .map(|executed| executed.block)
+        else {
             break;
         };
         found.extend(Recovered::of(&block));
         // Heights must decrease, so that a faulty node cannot cause an endless loop.
-        next = before(&block).filter(|before| *before < height);
+        next = previous_membership_height(&block).filter(|before| *before < height);
     }
     found.reverse();
     Ok(found)
 }
 
-fn before(block: &Block) -> Option<Height> {
+fn previous_membership_height(block: &Block) -> Option<Height> {
     match &block.body().items {
         Items::Membership(record) => record.before(),
         Items::Votes(_) | Items::Transactions(_) => None,

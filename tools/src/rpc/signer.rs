@@ -50,7 +50,7 @@ impl Signer {
     /// Reads the chain's time. If it is ahead of this machine's clock, counts later lifetimes from it and returns it,
     /// with a warning if it is far ahead. Also calls [`Self::follow_max_lifetime`].
     pub(crate) async fn follow_chain_time(&mut self, session: &Session, output: Output) -> Option<TimeMs> {
-        let wait = session.timeout.unwrap_or(chain_time::WAIT);
+        let wait = session.timeout.unwrap_or(chain_time::CHAIN_TIME_TIMEOUT);
         let (ahead, ()) = tokio::join!(
             chain_time::if_ahead(session, output),
             self.follow_max_lifetime(session, wait)

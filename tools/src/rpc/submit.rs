@@ -12,10 +12,10 @@ use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
 
 use crate::error::{Exit, Failure};
-use crate::session::unexpected;
+use crate::session::unexpected_response;
 
 /// Delay before retrying after a node was busy or did not know the outcome.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The final status of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,21 +25,25 @@ pub(crate) enum Fate {
     /// A node rejected it at admission, and no earlier attempt was executed.
     Rejected(Rejection),
     /// It has expired without being included in a block, so it will never be executed.
-    Never,
+    Expired,
 }
 
 /// Sends `transaction` until its final status is known, for at most `wait`.
 ///
 /// # Errors
 /// Fails if the status is still unknown after `wait`, or if no node is reachable.
-pub(crate) async fn settle(client: &Client, transaction: &SignedTransaction, wait: Duration) -> Result<Fate, Failure> {
-    settle_as(client, transaction, wait, false).await
+pub(crate) async fn submit_until_final(
+    client: &Client,
+    transaction: &SignedTransaction,
+    wait: Duration,
+) -> Result<Fate, Failure> {
+    submit_until_final_with(client, transaction, wait, false).await
 }
 
 /// Like [`submit_until_final`]. `is_new` means that the transaction has never been sent before. If the first node
 /// rejects such a transaction as expired, but it has not expired by this machine's clock, it is not looked up. No node
 /// has it, and a lookup would advance the chain's time to its expiry because of one node whose clock may be wrong.
-pub(crate) async fn settle_as(
+pub(crate) async fn submit_until_final_with(
     client: &Client,
     transaction: &SignedTransaction,
     wait: Duration,
@@ -52,17 +56,17 @@ pub(crate) async fn settle_as(
     loop {
         let left = wait.saturating_sub(begun.elapsed());
         if left.is_zero() {
-            return Err(unresolved(transaction));
+            return Err(unresolved_error(transaction));
         }
         match client.submit(transaction, left).await {
             Ok(Answer::Executed(receipt)) => return Ok(Fate::Executed(receipt)),
-            Ok(Answer::Rejected(Rejection::Busy { .. })) => tokio::time::sleep(PAUSE).await,
+            Ok(Answer::Rejected(Rejection::Busy { .. })) => tokio::time::sleep(RETRY_DELAY).await,
             Ok(Answer::Pending | Answer::Unavailable(_)) => {
                 doubt = true;
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Ok(Answer::Rejected(rejection @ Rejection::Expired { .. })) if doubt || !is_new || has_expired() => {
-                return look(
+                return poll_status(
                     client,
                     transaction,
                     wait.saturating_sub(begun.elapsed()),
@@ -71,13 +75,13 @@ pub(crate) async fn settle_as(
                 .await;
             }
             Ok(Answer::Rejected(rejection)) => return Ok(Fate::Rejected(rejection)),
-            Ok(other) => return Err(unexpected(&other)),
+            Ok(other) => return Err(unexpected_response(&other)),
             // The reachable nodes reject it, but a node may have accepted it earlier, so look it up in the ledger.
             Err(ClientError::Unresolved {
                 rejection: Some(rejection),
                 ..
             }) => {
-                return look(
+                return poll_status(
                     client,
                     transaction,
                     wait.saturating_sub(begun.elapsed()),
@@ -87,16 +91,16 @@ pub(crate) async fn settle_as(
             }
             Err(ClientError::Unresolved { .. }) => {
                 doubt = true;
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
-            Err(ClientError::Unreachable { .. }) if doubt => return Err(unresolved(transaction)),
+            Err(ClientError::Unreachable { .. }) if doubt => return Err(unresolved_error(transaction)),
             Err(error) => return Err(error.into()),
         }
     }
 }
 
 /// Polls until the transaction is executed or can never be. In the second case, reports `rejection` if there is one.
-async fn look(
+async fn poll_status(
     client: &Client,
     transaction: &SignedTransaction,
     wait: Duration,
@@ -109,17 +113,19 @@ async fn look(
     };
     loop {
         let left = wait.saturating_sub(begun.elapsed());
-        match client.call(call.clone(), left.max(PAUSE)).await? {
+        match client.call(call.clone(), left.max(RETRY_DELAY)).await? {
             Answer::Executed(receipt) => return Ok(Fate::Executed(receipt)),
-            Answer::Never { .. } => return Ok(rejection.map_or(Fate::Never, Fate::Rejected)),
-            Answer::Possible { .. } | Answer::Unavailable(_) if left.is_zero() => return Err(unresolved(transaction)),
-            Answer::Possible { .. } | Answer::Unavailable(_) => tokio::time::sleep(PAUSE).await,
-            other => return Err(unexpected(&other)),
+            Answer::Never { .. } => return Ok(rejection.map_or(Fate::Expired, Fate::Rejected)),
+            Answer::Possible { .. } | Answer::Unavailable(_) if left.is_zero() => {
+                return Err(unresolved_error(transaction));
+            }
+            Answer::Possible { .. } | Answer::Unavailable(_) => tokio::time::sleep(RETRY_DELAY).await,
+            other => return Err(unexpected_response(&other)),
         }
     }
 }
 
-fn unresolved(transaction: &SignedTransaction) -> Failure {
+fn unresolved_error(transaction: &SignedTransaction) -> Failure {
     let id = transaction.id();
     let text = format!("timed out waiting for transaction {id}: it may or may not be executed");
     Failure::new(Exit::Unavailable, "unresolved", text).hint(format!(

@@ -16,13 +16,13 @@ use crate::error::Failure;
 const VARIABLE: &str = "QUIPU_PASSPHRASE";
 
 /// Reads the secret key in `path`.
-pub(crate) fn open(path: &Path) -> Result<SecretKey, Failure> {
+pub(crate) fn load_secret_key(path: &Path) -> Result<SecretKey, Failure> {
     if !key_file::is_encrypted(path)? {
         return Ok(key_file::read(path, None)?);
     }
     let passphrase = match from_environment()? {
         Some(passphrase) => passphrase,
-        None if stdin().is_terminal() => ask(&format!("Passphrase of {}: ", path.display()))?,
+        None if stdin().is_terminal() => prompt_passphrase(&format!("Passphrase of {}: ", path.display()))?,
         None => return Err(KeyFileError::PassphraseNeeded { path: path.to_owned() }.into()),
     };
     Ok(key_file::read(path, Some(&passphrase))?)
@@ -39,12 +39,12 @@ pub(crate) fn public_key(text: &str) -> Result<PublicKey, Failure> {
     }
     match key_file::read_public(path)? {
         Some(key) => Ok(key),
-        None => Ok(open(path)?.public()),
+        None => Ok(load_secret_key(path)?.public()),
     }
 }
 
 /// Gets the passphrase for a new key: from the environment, or by prompting twice.
-pub(crate) fn choose() -> Result<Zeroizing<String>, Failure> {
+pub(crate) fn new_passphrase() -> Result<Zeroizing<String>, Failure> {
     if let Some(passphrase) = from_environment()? {
         return Ok(passphrase);
     }
@@ -54,8 +54,8 @@ pub(crate) fn choose() -> Result<Zeroizing<String>, Failure> {
                 .hint("set QUIPU_PASSPHRASE, or omit --encrypt"),
         );
     }
-    let first = ask("New passphrase: ")?;
-    if first != ask("Repeat the passphrase: ")? {
+    let first = prompt_passphrase("New passphrase: ")?;
+    if first != prompt_passphrase("Repeat the passphrase: ")? {
         return Err(Failure::general("passphrase", "the two passphrases differ").hint("try again"));
     }
     Ok(first)
@@ -71,7 +71,7 @@ fn from_environment() -> Result<Option<Zeroizing<String>>, Failure> {
     }
 }
 
-fn ask(prompt: &str) -> Result<Zeroizing<String>, Failure> {
+fn prompt_passphrase(prompt: &str) -> Result<Zeroizing<String>, Failure> {
     rpassword::prompt_password(prompt)
         .map(Zeroizing::new)
         .map_err(|error| Failure::general("passphrase", format!("cannot read the passphrase: {error}")))

@@ -92,7 +92,10 @@ fn the_default_listen_address_has_the_ip_version_of_the_address() {
         ("10.0.0.1:7", "0.0.0.0:7"),
         ("localhost:7", "127.0.0.1:7"),
     ] {
-        assert_eq!(quipu_node::config::node_dir::listen_on(address), listen.parse().ok());
+        assert_eq!(
+            quipu_node::config::node_dir::default_listen_address(address),
+            listen.parse().ok()
+        );
     }
 }
 

@@ -254,10 +254,7 @@ fn unavailable(network: &Network) {
     let file = records(network, "later.ndjson", 2, 1);
     let import = network.quipu(&["tx", "import", &file, "--key", "id", "--timeout", "500ms"]);
     let import = import.expect(5).error();
-    assert!(
-        import.1.contains("no connection before the deadline"),
-        "{import:?}"
-    );
+    assert!(import.1.contains("no connection before the deadline"), "{import:?}");
     assert_eq!(
         network.quipu(&["network", "stop", "node1"]).expect(1).error().0,
         "not_running"

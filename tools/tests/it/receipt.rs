@@ -154,7 +154,10 @@ fn evidence_names_a_liar_to_who_has_only_the_genesis() {
     );
     let words = ["evidence", "verify", "lied", "--genesis", "genesis.toml"];
     let shown = quipu(parties.reader.path(), &words).expect(0).out;
-    assert!(shown.contains("node2 of development has signed commit statements in term 3"), "{shown}");
+    assert!(
+        shown.contains("node2 of development has signed commit statements in term 3"),
+        "{shown}"
+    );
     let found = verify("contradiction-7").expect(0).json();
     assert_eq!(
         (&found["differs"], &found["signers"][0]["node"], &found["guilty"]),

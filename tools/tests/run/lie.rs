@@ -9,7 +9,7 @@ use quipu_crypto::key_file;
 use quipu_ledger::block::{Executed, HEADER_VERSION, Header, Kind};
 use quipu_ledger::certificate::CommitStatement;
 use quipu_ledger::codec;
-use quipu_ledger::evidence::{Evidence, Held, Lie, OVERRULED_VERSION, Overruled};
+use quipu_ledger::evidence::{Evidence, HALT_PROOF_VERSION, Held, Lie, Overruled};
 use quipu_ledger::receipt::{Attested, Certification, Footing};
 use quipu_ledger::vote::{EngineId, SignatureEntry};
 
@@ -74,7 +74,7 @@ pub(crate) fn overruled(folder: &Path, network: &str) -> Vec<u8> {
         roll: None,
     };
     let overruled = Overruled {
-        version: OVERRULED_VERSION,
+        version: HALT_PROOF_VERSION,
         held: Held::Block {
             hash: Hash::from_bytes([1; 32]),
             certified: None,

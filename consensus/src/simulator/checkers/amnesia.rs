@@ -10,19 +10,19 @@
 
 use quipu_crypto::id::{BlockId, Slot, Term};
 
-use super::{Oracle, Verdict, View, holds};
+use super::{Oracle, Verdict, View, contains_block};
 
 impl Oracle {
     /// Records that a fault has changed the disk of `node`, which previously had the blocks `before`.
     ///
     /// # Errors
     /// A violation of I2 or I15 in the remaining log.
-    pub fn forgot(&mut self, node: View<'_>, before: &[BlockId]) -> Verdict {
+    pub fn on_disk_fault(&mut self, node: View<'_>, before: &[BlockId]) -> Verdict {
         let seen = self.nodes.entry(node.slot).or_default();
-        seen.latest = seen.latest.max(seen.vote.term);
+        seen.term_before_loss = seen.term_before_loss.max(seen.vote.term);
         seen.vote = node.vote;
-        let gone = before.iter().filter(|id| !holds(node.durable, **id));
-        seen.forgotten.extend(gone);
+        let gone = before.iter().filter(|id| !contains_block(node.durable, **id));
+        seen.lost.extend(gone);
         let leaders = &self.leaders;
         self.votes.retain(|(slot, term), voted_for| {
             let known = *term <= node.vote.term || leaders.get(term) == Some(&node.slot);
@@ -33,12 +33,12 @@ impl Oracle {
     }
 
     /// Whether `slot` had reached a term after `term` before its disk lost writes.
-    pub(super) fn has_moved_on(&self, slot: Slot, term: Term) -> bool {
-        self.nodes.get(&slot).is_some_and(|seen| seen.latest > term)
+    pub(super) fn had_later_term(&self, slot: Slot, term: Term) -> bool {
+        self.nodes.get(&slot).is_some_and(|seen| seen.term_before_loss > term)
     }
 
     /// Whether the disk of `slot` once had block `id` and lost it to a fault.
-    pub(super) fn forgot_block(&self, slot: Slot, id: BlockId) -> bool {
-        self.nodes.get(&slot).is_some_and(|seen| seen.forgotten.contains(&id))
+    pub(super) fn has_lost_block(&self, slot: Slot, id: BlockId) -> bool {
+        self.nodes.get(&slot).is_some_and(|seen| seen.lost.contains(&id))
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
-use super::{Oracle, Verdict, View, holds, violation};
+use super::{Oracle, Verdict, View, contains_block, violation};
 use crate::block::Configuration;
 use crate::quorum;
 
@@ -23,7 +23,7 @@ pub(super) struct Signed {
 
 impl Oracle {
     /// Checks and records that `node` sent a signature for `block` in term `view`.
-    pub(super) fn signs(&mut self, node: View<'_>, view: Term, block: BlockId) -> Verdict {
+    pub(super) fn on_signature(&mut self, node: View<'_>, view: Term, block: BlockId) -> Verdict {
         let slot = node.slot;
         if block.term != view {
             // A majority that stores a block of an earlier term does not make it final (figure 8 of the Raft paper).
@@ -40,23 +40,23 @@ impl Oracle {
                 format!("{slot} signed {block} after signing {first} at that height in term {view}"),
             );
         }
-        if !self.signed.signers.contains_key(&block) && holds(node.chain, block) {
-            let members = self.in_force(node, block.height).clone();
+        if !self.signed.signers.contains_key(&block) && contains_block(node.chain, block) {
+            let members = self.configuration_at(node, block.height).clone();
             self.signed.signers.insert(block, (members, BTreeSet::new()));
         }
         let Some((members, signers)) = self.signed.signers.get_mut(&block) else {
             return Ok(());
         };
         signers.insert(slot);
-        if quorum::reached(members, |slot| signers.contains(&slot)) && self.signed.certified.insert(block) {
-            return self.certified_is_final(block);
+        if quorum::is_quorum(members, |slot| signers.contains(&slot)) && self.signed.certified.insert(block) {
+            return self.check_certified_is_final(block);
         }
         Ok(())
     }
 
     /// I16: no other block is committed at the height of a certified block, and no later leader has another block
     /// there.
-    pub(super) fn certified_is_final(&self, block: BlockId) -> Verdict {
+    pub(super) fn check_certified_is_final(&self, block: BlockId) -> Verdict {
         let place = usize::try_from(block.height.get()).unwrap_or(usize::MAX);
         if let Some((link, _)) = self.committed.get(place).filter(|(link, _)| link.id != block) {
             return violation(
@@ -64,7 +64,7 @@ impl Oracle {
                 format!("{block} is certified, but {} is committed at that height", link.id),
             );
         }
-        let mut later = self.led.iter().filter(|(term, _)| **term > block.term);
+        let mut later = self.leader_logs.iter().filter(|(term, _)| **term > block.term);
         if let Some((term, _)) = later.find(|(_, chain)| chain.get(place).is_some_and(|id| *id != block)) {
             return violation(
                 "I16",

@@ -2,7 +2,7 @@
 
 use quipu_crypto::id::{Slot, Term};
 
-use super::{Oracle, Violation, broken};
+use super::{Oracle, Violation, new_violation};
 use crate::simulator::process::Link;
 
 impl Oracle {
@@ -27,7 +27,7 @@ impl Oracle {
         }
         let cut = same < seen.chain.len();
         let gone = seen.chain.drain(same..).map(|(id, taken)| (id, taken, term));
-        seen.cut.extend(gone);
+        seen.truncated.extend(gone);
         let mut parent = same.checked_sub(1).and_then(|place| chain.get(place));
         let mut changes = Vec::new();
         for link in chain.iter().skip(same) {
@@ -35,7 +35,7 @@ impl Oracle {
                 let (above, below) = (link.id, parent.id);
                 let linked = link.previous == below.hash;
                 if !linked || above.height != below.height.next() || above.term < below.term {
-                    return Err(broken(
+                    return Err(new_violation(
                         "I15",
                         format!("{slot}: {above} is not a valid child of {below}"),
                     ));
@@ -46,7 +46,7 @@ impl Oracle {
                 .entry((link.id.height, link.id.term))
                 .or_insert(link.id.hash);
             if first != link.id.hash {
-                return Err(broken(
+                return Err(new_violation(
                     "I2",
                     format!(
                         "{slot} has {}, but {first} was seen at the same height and term",
@@ -62,7 +62,7 @@ impl Oracle {
             parent = Some(link);
         }
         for place in changes {
-            self.follows_on_members(slot, chain, place)?;
+            self.check_membership_block(slot, chain, place)?;
         }
         Ok(cut)
     }

@@ -7,7 +7,7 @@
 
 use quipu_crypto::id::{BlockId, Height, Slot};
 
-use super::{Oracle, Verdict, View, Violation, at, broken, holds, violation};
+use super::{Oracle, Verdict, View, Violation, contains_block, link_at, new_violation, violation};
 use crate::block::Configuration;
 use crate::engine::{Role, Status};
 use crate::quorum;
@@ -24,8 +24,8 @@ impl Oracle {
         upto: BlockId,
         all: &dyn Fn(Slot) -> Option<View<'a>>,
     ) -> Result<bool, Violation> {
-        if !holds(node.chain, upto) {
-            return Err(broken(
+        if !contains_block(node.chain, upto) {
+            return Err(new_violation(
                 "I4",
                 format!("{} committed {upto}, which is not in its log", node.slot),
             ));
@@ -33,10 +33,10 @@ impl Oracle {
         let known = self.final_height().min(upto.height);
         // Comparing the highest common height is enough, because equal hashes imply equal prefixes.
         let agreed = self.committed.get(usize::try_from(known.get()).unwrap_or(usize::MAX));
-        if let (Some((ours, _)), Some(theirs)) = (agreed, at(node.chain, known))
+        if let (Some((ours, _)), Some(theirs)) = (agreed, link_at(node.chain, known))
             && ours.id != theirs.id
         {
-            return Err(broken(
+            return Err(new_violation(
                 "I4",
                 format!(
                     "{} committed {}, but {} is already committed at that height",
@@ -47,7 +47,7 @@ impl Oracle {
         if upto.height <= self.final_height() && !self.committed.is_empty() {
             return Ok(false);
         }
-        self.first_commit(node, upto, all)?;
+        self.check_first_commit(node, upto, all)?;
         let mut older = false;
         let term = node.status.map_or(upto.term, |status| status.term);
         for link in node.chain.iter().skip(self.committed.len()) {
@@ -56,7 +56,7 @@ impl Oracle {
             }
             for request in &link.requests {
                 if self.requests.insert(*request, link.id.height).is_some() {
-                    return Err(broken(
+                    return Err(new_violation(
                         "I14",
                         format!("request {request} is committed twice, again in {}", link.id),
                     ));
@@ -70,14 +70,14 @@ impl Oracle {
             ..BlockId::default()
         };
         for block in self.signed.certified.range(first..) {
-            self.certified_is_final(*block)?;
+            self.check_certified_is_final(*block)?;
         }
         Ok(older)
     }
 
     /// Checks the first commit of a block anywhere: it must be by the leader of the block's term, and durable on a
     /// quorum.
-    fn first_commit<'a>(&self, node: View<'a>, upto: BlockId, all: &dyn Fn(Slot) -> Option<View<'a>>) -> Verdict {
+    fn check_first_commit<'a>(&self, node: View<'a>, upto: BlockId, all: &dyn Fn(Slot) -> Option<View<'a>>) -> Verdict {
         let leads = node.status.filter(|status| status.role == Role::Leader);
         if leads.is_none_or(|status| status.term != upto.term) {
             let status = node.status.map(|status| (status.role, status.term));
@@ -89,9 +89,11 @@ impl Oracle {
                 ),
             );
         }
-        let durable = |slot| self.forgot_block(slot, upto) || all(slot).is_some_and(|other| holds(other.durable, upto));
-        let mut members = self.since(node, upto.height);
-        if !members.any(|members| quorum::reached(members, durable)) {
+        let durable = |slot| {
+            self.has_lost_block(slot, upto) || all(slot).is_some_and(|other| contains_block(other.durable, upto))
+        };
+        let mut members = self.configurations_from(node, upto.height);
+        if !members.any(|members| quorum::is_quorum(members, durable)) {
             return violation(
                 "I6",
                 format!("{} committed {upto}, which is not durable on a quorum", node.slot),
@@ -100,9 +102,9 @@ impl Oracle {
         Ok(())
     }
 
-    pub(super) fn in_force<'a>(&'a self, node: View<'a>, height: Height) -> &'a Configuration {
+    pub(super) fn configuration_at<'a>(&'a self, node: View<'a>, height: Height) -> &'a Configuration {
         if !self.membership_changed {
-            return &self.members;
+            return &self.genesis_configuration;
         }
         let upto = usize::try_from(height.get()).unwrap_or(usize::MAX).saturating_add(1);
         let found = node
@@ -111,12 +113,12 @@ impl Oracle {
             .take(upto)
             .rev()
             .find_map(|link| link.configuration.as_ref());
-        found.unwrap_or(&self.members)
+        found.unwrap_or(&self.genesis_configuration)
     }
 
     /// I9: within one process, the commit height never decreases and stays within the log. I5: the committed block is
     /// on the committed chain, even if it was restored after a restart.
-    pub(super) fn commit_within_chain(&mut self, node: View<'_>, status: &Status) -> Verdict {
+    pub(super) fn check_commit_position(&mut self, node: View<'_>, status: &Status) -> Verdict {
         let seen = self.nodes.entry(node.slot).or_default();
         let before = std::mem::replace(&mut seen.commit, status.commit.height);
         let (commit, tip, durable) = (status.commit, status.tip, status.durable);
@@ -126,7 +128,10 @@ impl Oracle {
                 format!("{}: commit height decreased from {before} to {commit}", node.slot),
             );
         }
-        if !holds(node.chain, commit) || !holds(node.chain, tip) || !holds(node.durable, durable) {
+        if !contains_block(node.chain, commit)
+            || !contains_block(node.chain, tip)
+            || !contains_block(node.durable, durable)
+        {
             return violation(
                 "I9",
                 format!(

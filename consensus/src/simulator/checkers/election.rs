@@ -4,14 +4,14 @@
 //! - A leader has every block that was committed (I3) or certified (I16) in an earlier term.
 //! - A node stores at most one vote per term (I8).
 
-use super::{Oracle, Verdict, View, holds, violation};
+use super::{Oracle, Verdict, View, contains_block, violation};
 use crate::engine::Status;
 use crate::output::VoteRecord;
 use crate::quorum;
 
 impl Oracle {
     /// I8: the stored term never decreases, and the stored vote of a term never changes.
-    pub(super) fn one_vote_a_term_on_disk(&mut self, node: View<'_>) -> Verdict {
+    pub(super) fn check_stored_vote(&mut self, node: View<'_>) -> Verdict {
         let seen = self.nodes.entry(node.slot).or_default();
         let before = std::mem::replace(&mut seen.vote, node.vote);
         let changed = before.term == node.vote.term && before.voted_for.is_some() && before != node.vote;
@@ -25,7 +25,7 @@ impl Oracle {
     }
 
     /// Checks I1, I3 and I16 when a node first appears as the leader of a term.
-    pub(super) fn one_leader_a_term(&mut self, node: View<'_>, status: &Status) -> Verdict {
+    pub(super) fn check_election_safety(&mut self, node: View<'_>, status: &Status) -> Verdict {
         let seen = self.nodes.entry(node.slot).or_default();
         if seen.leads == Some(status.term) {
             return Ok(());
@@ -47,25 +47,25 @@ impl Oracle {
             let left = self.votes.get(&(slot, status.term)) == Some(&node.slot);
             left || (slot == node.slot && node.vote == own)
         };
-        if !quorum::reached(self.in_force(node, status.tip.height), voted) {
+        if !quorum::is_quorum(self.configuration_at(node, status.tip.height), voted) {
             let detail = format!("{} leads term {} without a quorum's votes", node.slot, status.term);
             return violation("I1", detail);
         }
-        self.leads_with_all_that_is_final(node, status)?;
+        self.check_leader_completeness(node, status)?;
         let mut certified = self.signed.certified.iter().filter(|id| id.term < status.term);
-        if let Some(lost) = certified.find(|id| !holds(node.chain, **id)) {
+        if let Some(lost) = certified.find(|id| !contains_block(node.chain, **id)) {
             return violation("I16", format!("{} leads without {lost}, which is certified", node.slot));
         }
         Ok(())
     }
 
     /// I3, checked on every step: delayed acknowledgements can let an earlier leader commit after this one was elected.
-    pub(super) fn leads_with_all_that_is_final(&mut self, node: View<'_>, status: &Status) -> Verdict {
+    pub(super) fn check_leader_completeness(&mut self, node: View<'_>, status: &Status) -> Verdict {
         let seen = self.nodes.entry(node.slot).or_default();
         let compared = std::mem::replace(&mut seen.compared, self.committed.len());
         let since = self.committed.get(compared..).unwrap_or_default();
         let before = since.iter().rev().find(|(_, term)| *term < status.term);
-        if let Some((link, term)) = before.filter(|(link, _)| !holds(node.chain, link.id)) {
+        if let Some((link, term)) = before.filter(|(link, _)| !contains_block(node.chain, link.id)) {
             return violation(
                 "I3",
                 format!(

@@ -18,30 +18,34 @@ impl Oracle {
     /// The configuration in effect at the tip of `node`'s log.
     #[must_use]
     pub fn last_configuration<'a>(&'a self, node: View<'a>) -> &'a Configuration {
-        self.in_force(node, Height::MAX)
+        self.configuration_at(node, Height::MAX)
     }
 
     /// The last committed configuration.
     #[must_use]
     pub fn final_configuration(&self) -> &Configuration {
         if !self.membership_changed {
-            return &self.members;
+            return &self.genesis_configuration;
         }
         let mut final_chain = self.committed.iter().rev();
         let last = final_chain.find_map(|(link, _)| link.configuration.as_ref());
-        last.unwrap_or(&self.members)
+        last.unwrap_or(&self.genesis_configuration)
     }
 
     /// The configurations under which `height` may commit: the one in effect there, and all later ones in the log.
-    pub(super) fn since<'a>(&'a self, node: View<'a>, height: Height) -> impl Iterator<Item = &'a Configuration> {
+    pub(super) fn configurations_from<'a>(
+        &'a self,
+        node: View<'a>,
+        height: Height,
+    ) -> impl Iterator<Item = &'a Configuration> {
         let after = usize::try_from(height.get()).unwrap_or(usize::MAX).saturating_add(1);
         let changed = self.membership_changed;
         let later = node.chain.iter().skip(if changed { after } else { usize::MAX });
-        std::iter::once(self.in_force(node, height)).chain(later.filter_map(|link| link.configuration.as_ref()))
+        std::iter::once(self.configuration_at(node, height)).chain(later.filter_map(|link| link.configuration.as_ref()))
     }
 
     /// Checks I11 and I12 for the membership block that `slot` has appended at index `place` of `chain`.
-    pub(super) fn follows_on_members(&self, slot: Slot, chain: &[Link], place: usize) -> Verdict {
+    pub(super) fn check_membership_block(&self, slot: Slot, chain: &[Link], place: usize) -> Verdict {
         let Some(link) = chain.get(place) else { return Ok(()) };
         let mut below = chain.iter().take(place).rev();
         let before = below.find(|link| link.configuration.is_some());
@@ -54,8 +58,12 @@ impl Oracle {
             );
         }
         let members = before.and_then(|before| before.configuration.as_ref());
-        let members = members.unwrap_or(&self.members);
-        if let Some(next) = link.configuration.as_ref().filter(|next| !share_voters(members, next)) {
+        let members = members.unwrap_or(&self.genesis_configuration);
+        if let Some(next) = link
+            .configuration
+            .as_ref()
+            .filter(|next| !do_quorums_intersect(members, next))
+        {
             return violation(
                 "I12",
                 format!("{slot}: quorums of {next:?} and {members:?} can be disjoint"),
@@ -66,7 +74,7 @@ impl Oracle {
 
     /// Checks that a node uses the last configuration in its log (I11), and that a removed leader proposes nothing
     /// (M-7).
-    pub(super) fn membership_follows(&self, node: View<'_>, status: &Status) -> Verdict {
+    pub(super) fn check_current_membership(&self, node: View<'_>, status: &Status) -> Verdict {
         if !self.membership_changed {
             return Ok(());
         }
@@ -81,7 +89,7 @@ impl Oracle {
             );
         }
         let members = last.and_then(|link| link.configuration.as_ref());
-        let left = members.is_some_and(|members| !members.votes(node.slot));
+        let left = members.is_some_and(|members| !members.is_voter(node.slot));
         let adds = status.tip.term == status.term && status.tip.height > height;
         if status.role == Role::Leader && adds && left {
             return violation(
@@ -95,7 +103,7 @@ impl Oracle {
 
 /// Whether all quorums of the two configurations intersect: no set of voters is a quorum of one while its complement is
 /// a quorum of the other.
-fn share_voters(one: &Configuration, other: &Configuration) -> bool {
+fn do_quorums_intersect(one: &Configuration, other: &Configuration) -> bool {
     let sets = [&one.voters, &one.outgoing, &other.voters, &other.outgoing];
     let all: BTreeSet<Slot> = sets.into_iter().flatten().copied().collect();
     let all: Vec<Slot> = all.into_iter().collect();
@@ -104,6 +112,6 @@ fn share_voters(one: &Configuration, other: &Configuration) -> bool {
         .unwrap_or(0);
     (0..subsets).all(|subset| {
         let inside = |slot: Slot| all.binary_search(&slot).is_ok_and(|place| subset >> place & 1 == 1);
-        !(quorum::reached(one, inside) && quorum::reached(other, |slot| !inside(slot)))
+        !(quorum::is_quorum(one, inside) && quorum::is_quorum(other, |slot| !inside(slot)))
     })
 }

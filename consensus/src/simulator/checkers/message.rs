@@ -6,7 +6,7 @@
 
 use quipu_crypto::id::{BlockId, Slot, Term};
 
-use super::{Oracle, Verdict, View, holds, violation};
+use super::{Oracle, Verdict, View, contains_block, violation};
 use crate::simulator::process::Claim;
 
 impl Oracle {
@@ -14,7 +14,7 @@ impl Oracle {
     ///
     /// # Errors
     /// A violation of I8, I10, I16, I17 or I20.
-    pub fn leaves(&mut self, node: View<'_>, to: Slot, claim: Claim) -> Verdict {
+    pub fn on_send(&mut self, node: View<'_>, to: Slot, claim: Claim) -> Verdict {
         let vote = node.vote;
         let kept = match claim {
             Claim::Nothing => true,
@@ -22,9 +22,11 @@ impl Oracle {
             Claim::Started(term, start) => vote.term >= term && node.starts >= start,
             Claim::Vote(term) => vote.term > term || (vote.term == term && vote.voted_for == Some(to)),
             Claim::Candidacy(term) => vote.term > term || (vote.term == term && vote.voted_for == Some(node.slot)),
-            Claim::Accepted(term, id) | Claim::Signed(term, id) if vote.term == term => holds(node.durable, id),
+            Claim::Accepted(term, id) | Claim::Signed(term, id) if vote.term == term => {
+                contains_block(node.durable, id)
+            }
             Claim::Accepted(term, id) | Claim::Signed(term, id) => {
-                vote.term > term && self.was_held(node.slot, term, id)
+                vote.term > term && self.had_block_in_term(node.slot, term, id)
             }
         };
         if !kept {
@@ -37,10 +39,10 @@ impl Oracle {
             );
         }
         if let Claim::Accepted(term, id) = claim {
-            self.of_the_leader(node.slot, to, term, id)?;
+            self.check_ack(node.slot, to, term, id)?;
         }
         if let Claim::Signed(view, id) = claim {
-            self.signs(node, view, id)?;
+            self.on_signature(node, view, id)?;
         }
         if let Claim::Vote(term) = claim {
             let first = *self.votes.entry((node.slot, term)).or_insert(to);
@@ -66,7 +68,7 @@ impl Oracle {
     /// Such a node may still send the acknowledgement. Its later term is durable, so all earlier writes completed too
     /// (P10). Every vote after the append compared logs with the block included (P8). If a leader was elected without
     /// the block, no quorum had it in `term`, so the acknowledgement cannot commit a truncated block.
-    fn was_held(&self, slot: Slot, term: Term, id: BlockId) -> bool {
+    fn had_block_in_term(&self, slot: Slot, term: Term, id: BlockId) -> bool {
         let Some(seen) = self.nodes.get(&slot) else {
             return false;
         };
@@ -76,13 +78,13 @@ impl Oracle {
             .get(place)
             .is_some_and(|(held, taken)| *held == id && *taken <= term);
         let held = |(cut, taken, until): &(BlockId, Term, Term)| *cut == id && *taken <= term && term < *until;
-        holds || seen.cut.iter().any(held)
+        holds || seen.truncated.iter().any(held)
     }
 
     /// I10: an acknowledgement goes only to the leader of its term, and only for a block of that leader's log.
-    fn of_the_leader(&mut self, slot: Slot, to: Slot, term: Term, id: BlockId) -> Verdict {
+    fn check_ack(&mut self, slot: Slot, to: Slot, term: Term, id: BlockId) -> Verdict {
         let place = usize::try_from(id.height.get()).unwrap_or(usize::MAX);
-        let has = self.led.get(&term).and_then(|chain| chain.get(place)) == Some(&id);
+        let has = self.leader_logs.get(&term).and_then(|chain| chain.get(place)) == Some(&id);
         if !has || self.leaders.get(&term) != Some(&to) {
             return violation(
                 "I10",

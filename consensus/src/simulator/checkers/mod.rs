@@ -57,7 +57,7 @@ pub struct View<'a> {
 #[derive(Debug, Default)]
 pub struct Oracle {
     /// The genesis configuration.
-    members: Configuration,
+    genesis_configuration: Configuration,
     /// The leader of each term.
     leaders: BTreeMap<Term, Slot>,
     /// The hash of every block that has been in any log.
@@ -69,7 +69,7 @@ pub struct Oracle {
     /// Every vote that was sent, by voter and term.
     votes: BTreeMap<(Slot, Term), Slot>,
     /// The log of each term's leader when last observed. It only grows during the term.
-    led: BTreeMap<Term, Vec<BlockId>>,
+    leader_logs: BTreeMap<Term, Vec<BlockId>>,
     /// The greatest height that each node ever acknowledged in a term.
     accepted: BTreeMap<(Slot, Term), Height>,
     /// For each pending read, the commit height when it began. It must not be served from a lower height.
@@ -88,11 +88,11 @@ struct Seen {
     /// Each block of the node's log, with the term in which the node appended it.
     chain: Vec<(BlockId, Term)>,
     /// The blocks that this process truncated, with the terms in which it appended and truncated each.
-    cut: Vec<(BlockId, Term, Term)>,
+    truncated: Vec<(BlockId, Term, Term)>,
     /// The blocks that its disk lost to a fault.
-    forgotten: BTreeSet<BlockId>,
+    lost: BTreeSet<BlockId>,
     /// The highest term that it reached before its disk lost writes.
-    latest: Term,
+    term_before_loss: Term,
     commit: Height,
     executed: Height,
     vote: VoteRecord,
@@ -106,14 +106,14 @@ impl Oracle {
     /// quorum.
     #[must_use]
     pub fn is_plain(&self) -> bool {
-        self.members.outgoing.is_empty() && self.members.learners.is_empty()
+        self.genesis_configuration.outgoing.is_empty() && self.genesis_configuration.learners.is_empty()
     }
 
     /// Creates an oracle for a new cluster with the configuration `members`.
     #[must_use]
     pub fn new(members: Configuration) -> Self {
         Self {
-            members,
+            genesis_configuration: members,
             ..Self::default()
         }
     }
@@ -136,7 +136,7 @@ impl Oracle {
         seen.commit = Height::ZERO;
         seen.executed = Height::ZERO;
         seen.leads = None;
-        seen.cut.clear();
+        seen.truncated.clear();
     }
 
     /// Checks the invariants after a step of `node`.
@@ -144,16 +144,16 @@ impl Oracle {
     /// # Errors
     /// The first violation found.
     pub fn after_step<'a>(&mut self, node: View<'a>, all: &dyn Fn(Slot) -> Option<View<'a>>) -> Verdict {
-        self.one_vote_a_term_on_disk(node)?;
+        self.check_stored_vote(node)?;
         let Some(status) = node.status else { return Ok(()) };
-        self.commit_within_chain(node, status)?;
-        self.membership_follows(node, status)?;
+        self.check_commit_position(node, status)?;
+        self.check_current_membership(node, status)?;
         if status.role == Role::Leader {
-            self.one_leader_a_term(node, status)?;
-            self.leads_with_all_that_is_final(node, status)?;
-            self.leads_with(node, status);
-            self.matched_is_acknowledged(node, status)?;
-            self.matched_is_durable(node, status, all)?;
+            self.check_election_safety(node, status)?;
+            self.check_leader_completeness(node, status)?;
+            self.record_leader_log(node, status);
+            self.check_match_acknowledged(node, status)?;
+            self.check_match_durable(node, status, all)?;
         } else {
             self.nodes.entry(node.slot).or_default().leads = None;
         }
@@ -162,26 +162,26 @@ impl Oracle {
 }
 
 fn violation(invariant: &'static str, detail: String) -> Verdict {
-    Err(broken(invariant, detail))
+    Err(new_violation(invariant, detail))
 }
 
-const fn broken(invariant: &'static str, detail: String) -> Violation {
+const fn new_violation(invariant: &'static str, detail: String) -> Violation {
     Violation { invariant, detail }
 }
 
 /// The block of a chain at `height`.
-fn at(chain: &[Link], height: Height) -> Option<&Link> {
+fn link_at(chain: &[Link], height: Height) -> Option<&Link> {
     usize::try_from(height.get()).ok().and_then(|height| chain.get(height))
 }
 
 /// Whether `chain` contains block `id`.
-fn holds(chain: &[Link], id: BlockId) -> bool {
-    at(chain, id.height).is_some_and(|link| link.id == id)
+fn contains_block(chain: &[Link], id: BlockId) -> bool {
+    link_at(chain, id.height).is_some_and(|link| link.id == id)
 }
 
 /// A one-line explanation of a violation code, or an empty string for an unknown code.
 #[must_use]
-pub fn meaning(invariant: &str) -> &'static str {
+pub fn describe_invariant(invariant: &str) -> &'static str {
     match invariant {
         "I1" => "each term has at most one leader, and a quorum voted for it",
         "I2" => "two blocks with the same height and term have the same hash and ancestors",

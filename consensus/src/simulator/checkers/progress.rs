@@ -2,20 +2,20 @@
 
 use quipu_crypto::id::{Height, Slot};
 
-use super::{Oracle, Verdict, View, at, holds, violation};
+use super::{Oracle, Verdict, View, contains_block, link_at, violation};
 use crate::engine::Status;
 
 impl Oracle {
     /// Records the leader's log, which acknowledgements are checked against. A leader only appends, so the record only
     /// grows.
-    pub(super) fn leads_with(&mut self, node: View<'_>, status: &Status) {
-        let led = self.led.entry(status.term).or_default();
+    pub(super) fn record_leader_log(&mut self, node: View<'_>, status: &Status) {
+        let led = self.leader_logs.entry(status.term).or_default();
         led.extend(node.chain.iter().skip(led.len()).map(|link| link.id));
     }
 
     /// Checks that the match index does not exceed what the peer acknowledged in this term (I10, R-7), and that the
     /// next index is above it.
-    pub(super) fn matched_is_acknowledged(&self, node: View<'_>, status: &Status) -> Verdict {
+    pub(super) fn check_match_acknowledged(&self, node: View<'_>, status: &Status) -> Verdict {
         for (slot, peer) in &status.peers {
             let said = self
                 .accepted
@@ -47,24 +47,24 @@ impl Oracle {
 
     /// I10: the matched block is durable on the peer. A peer in a later term is skipped, because it may have truncated
     /// the block legitimately. So is a block lost to a disk fault, which the leader cannot know about.
-    pub(super) fn matched_is_durable<'a>(
+    pub(super) fn check_match_durable<'a>(
         &self,
         node: View<'a>,
         status: &Status,
         all: &dyn Fn(Slot) -> Option<View<'a>>,
     ) -> Verdict {
         for (slot, peer) in &status.peers {
-            let in_term = |other: &View<'_>| other.vote.term <= status.term && !self.has_moved_on(*slot, status.term);
+            let in_term = |other: &View<'_>| other.vote.term <= status.term && !self.had_later_term(*slot, status.term);
             let Some(other) = all(*slot).filter(in_term) else {
                 continue;
             };
-            let Some(link) = at(node.chain, peer.matched) else {
+            let Some(link) = link_at(node.chain, peer.matched) else {
                 return violation(
                     "I10",
                     format!("{} matched {slot} at {}, beyond its own log", node.slot, peer.matched),
                 );
             };
-            if !holds(other.durable, link.id) && !self.forgot_block(*slot, link.id) {
+            if !contains_block(other.durable, link.id) && !self.has_lost_block(*slot, link.id) {
                 return violation(
                     "I10",
                     format!(

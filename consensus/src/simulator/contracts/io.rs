@@ -7,7 +7,7 @@
 
 use quipu_crypto::id::Term;
 
-use super::{Step, Verdict, broken};
+use super::{Step, Verdict, contract_violation};
 use crate::engine::{Proposal, Role, Status};
 use crate::message::Message;
 use crate::output::{LogOperation, Output};
@@ -31,7 +31,7 @@ pub(super) struct Host {
 }
 
 impl Host {
-    pub(super) fn told<M>(&mut self, event: &Event<M>) {
+    pub(super) fn on_event<M>(&mut self, event: &Event<M>) {
         match event {
             Event::Read(_) => self.reads = self.reads.saturating_add(1),
             Event::WriteFailed(_) => self.failed = true,
@@ -41,58 +41,58 @@ impl Host {
     }
 
     /// Checks that exactly the first proposal of a term is for an opening block.
-    pub(super) fn asked(&mut self, place: &Proposal) -> Verdict {
+    pub(super) fn check_proposal(&mut self, place: &Proposal) -> Verdict {
         let well = place.opening != (self.opened == place.term);
         self.opened = place.term;
         if well {
             return Ok(());
         }
         let said = if place.opening { "a second" } else { "no" };
-        broken("R-1", format!("term {} gets {said} opening block", place.term))
+        contract_violation("R-1", format!("term {} gets {said} opening block", place.term))
     }
 
     /// Records the sizes of blocks that the engine sends, or counts as sent although the session has just ended.
-    pub(super) fn sends(&mut self, blocks: &[SimulatedBlock]) {
+    pub(super) fn record_block_sizes(&mut self, blocks: &[SimulatedBlock]) {
         let sizes = blocks.iter().map(|block| block.size);
         self.largest = sizes.fold(self.largest, u64::max);
     }
 
-    pub(super) fn judge(&mut self, step: &Step<'_>) -> Verdict {
+    pub(super) fn check_step(&mut self, step: &Step<'_>) -> Verdict {
         for output in step.outputs {
             match output {
                 Output::ReadReady { .. } | Output::ReadLost { .. } => self.answered = self.answered.saturating_add(1),
                 Output::Send {
                     message: Message::Append(append),
                     ..
-                } => self.sends(&append.blocks),
+                } => self.record_block_sizes(&append.blocks),
                 _ => {}
             }
         }
-        let mut appended = step.written().filter_map(|operation| match operation {
+        let mut appended = step.log_operations().filter_map(|operation| match operation {
             LogOperation::Append(blocks) => blocks.first(),
             _ => None,
         });
         match appended.next().filter(|_| self.full) {
-            Some(block) => broken("D-8", format!("{} is appended to a full disk", block.id)),
+            Some(block) => contract_violation("D-8", format!("{} is appended to a full disk", block.id)),
             None => Ok(()),
         }
     }
 
     /// Checks the conditions that must hold once an event has been processed completely.
-    pub(super) fn rests(&self, status: &Status, window_bytes: u64) -> Verdict {
+    pub(super) fn check_after_event(&self, status: &Status, window_bytes: u64) -> Verdict {
         let (reads, answered, role) = (self.reads, self.answered, status.role);
         if answered > reads || (answered < reads && role != Role::Leader) {
             let detail = format!("a {role:?} has responded to {answered} of {reads} reads");
-            return broken("C-7r", detail);
+            return contract_violation("C-7r", detail);
         }
         if self.failed {
-            return broken("P9", "the engine kept running after a failed write".to_owned());
+            return contract_violation("P9", "the engine kept running after a failed write".to_owned());
         }
         let most = window_bytes.saturating_add(self.largest);
         match status.peers.iter().find(|(_, peer)| peer.in_flight > most) {
             Some((slot, peer)) => {
                 let bytes = peer.in_flight;
-                broken(
+                contract_violation(
                     "L4",
                     format!("{bytes} bytes are in flight to {slot}, but the limit is {most}"),
                 )

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{Height, Slot, Term};
 
-use super::{Cause, Step, Verdict, broken};
+use super::{Cause, Step, Verdict, contract_violation};
 use crate::engine::Role;
 use crate::input::Tick;
 use crate::message::{Message, Rejected};
@@ -22,11 +22,11 @@ pub(super) struct Leading {
     term: Term,
     peers: BTreeMap<Slot, Peer>,
     /// The number of outstanding requests to load blocks from the store.
-    reads: usize,
+    pending_fetches: usize,
     /// Since when the commit height has been ahead of the leader's disk while it accepted proposals.
     behind: Option<Tick>,
     /// The time of the leader's last step.
-    looked: Tick,
+    last_step: Tick,
     /// Since when it has refused proposals although all blocks are committed.
     idle: Option<Tick>,
 }
@@ -37,50 +37,52 @@ struct Peer {
     acknowledges: bool,
     matched: Height,
     /// When the match index last advanced.
-    rose: Option<Tick>,
+    last_advance: Option<Tick>,
     /// Since when blocks have been in flight without the match index advancing.
-    waits: Option<Tick>,
+    waiting_since: Option<Tick>,
     /// Whether blocks were sent to the peer, or loaded for any peer, and no response has shown progress since.
     sent: bool,
 }
 
 impl Leading {
     /// Checks one step. `takes` is whether the engine now accepts proposals, and `full` whether its disk is full.
-    pub(super) fn judge(&mut self, step: &Step<'_>, takes: bool, full: bool) -> Verdict {
+    pub(super) fn check_step(&mut self, step: &Step<'_>, takes: bool, full: bool) -> Verdict {
         let asked = |output: &&Output<_>| matches!(output, Output::Fetch { .. });
         let answered = usize::from(matches!(step.cause, Cause::Loaded));
-        self.reads = self.reads.saturating_sub(answered);
-        self.reads = self.reads.saturating_add(step.outputs.iter().filter(asked).count());
+        self.pending_fetches = self.pending_fetches.saturating_sub(answered);
+        self.pending_fetches = self
+            .pending_fetches
+            .saturating_add(step.outputs.iter().filter(asked).count());
         if step.after.role != Role::Leader {
             let gone = step.before.role == Role::Leader && step.before.term == step.after.term;
-            return if gone { self.goes_for_a_reason(step) } else { Ok(()) };
+            return if gone { self.check_step_down(step) } else { Ok(()) };
         }
         if self.term != step.after.term {
-            let (term, reads) = (step.after.term, self.reads);
+            let (term, reads) = (step.after.term, self.pending_fetches);
             *self = Self {
                 term,
-                reads,
+                pending_fetches: reads,
                 ..Self::default()
             };
         }
-        self.look(step, takes, full);
-        self.holds_nothing_back(step)?;
+        self.observe_step(step, takes, full);
+        self.check_sends_promptly(step)?;
         match step.cause {
-            Cause::Tick => self.loses_no_time(step),
-            Cause::Rejected(from, refusal, true) => self.passes_over_what_is_shown(step, *from, refusal),
+            Cause::Tick => self.check_deadlines(step),
+            Cause::Rejected(from, refusal, true) => self.check_skips_reported_blocks(step, *from, refusal),
             _ => Ok(()),
         }
     }
 
     /// A recovering peer does not acknowledge, and reports its tip in a rejection instead. The leader must continue
     /// above it.
-    fn passes_over_what_is_shown(&self, step: &Step<'_>, from: Slot, refusal: &Rejected) -> Verdict {
+    fn check_skips_reported_blocks(&self, step: &Step<'_>, from: Slot, refusal: &Rejected) -> Verdict {
         let acknowledges = self.peers.get(&from).is_some_and(|peer| peer.acknowledges);
         let shown = refusal.tip.height;
         let tells = refusal.term == self.term && shown >= refusal.previous && !acknowledges;
         let next = step.after.peers.get(&from).map(|peer| peer.next);
         match next.filter(|next| tells && *next <= shown) {
-            Some(next) => broken(
+            Some(next) => contract_violation(
                 "R-16",
                 format!("{from} reported tip {shown}, but its next index is {next}"),
             ),
@@ -88,32 +90,32 @@ impl Leading {
         }
     }
 
-    fn look(&mut self, step: &Step<'_>, takes: bool, full: bool) {
+    fn observe_step(&mut self, step: &Step<'_>, takes: bool, full: bool) {
         let (now, status) = (step.now, step.after);
         // A clock jump or a pause invalidates the measured durations.
-        let leaps = now.since(self.looked) > step.settings.election_max_ms;
-        self.looked = now;
+        let leaps = now.since(self.last_step) > step.settings.election_max_ms;
+        self.last_step = now;
         self.peers.retain(|slot, _| status.peers.contains_key(slot));
         for (slot, found) in &status.peers {
             let peer = self.peers.entry(*slot).or_default();
             peer.acknowledges |= matches!(step.cause, Cause::Accepted(from, _) if from == slot);
             if found.matched > peer.matched {
-                peer.rose = Some(now);
+                peer.last_advance = Some(now);
             }
             let same = found.matched == peer.matched && found.in_flight > 0 && !leaps;
-            peer.waits = if same { peer.waits.or(Some(now)) } else { None };
+            peer.waiting_since = if same { peer.waiting_since.or(Some(now)) } else { None };
             peer.matched = found.matched;
         }
         let behind = status.durable.height < status.commit.height && takes && !leaps;
         self.behind = self.behind.or(Some(now)).filter(|_| behind);
-        let idle = status.tip == status.commit && !takes && !full && step.members.votes(status.slot);
+        let idle = status.tip == status.commit && !takes && !full && step.members.is_voter(status.slot);
         self.idle = self.idle.or(Some(now)).filter(|_| idle && !leaps);
     }
 
     /// A response that leaves nothing in flight must make the leader send the missing blocks or another probe.
-    fn holds_nothing_back(&mut self, step: &Step<'_>) -> Verdict {
+    fn check_sends_promptly(&mut self, step: &Step<'_>) -> Verdict {
         if let Cause::Accepted(from, _) | Cause::Rejected(from, ..) = step.cause {
-            self.goes_on_with(*from, step)?;
+            self.check_next_send(*from, step)?;
         }
         for output in step.outputs {
             match output {
@@ -131,7 +133,7 @@ impl Leading {
         Ok(())
     }
 
-    fn goes_on_with(&mut self, from: Slot, step: &Step<'_>) -> Verdict {
+    fn check_next_send(&mut self, from: Slot, step: &Step<'_>) -> Verdict {
         let (before, after) = (step.before.peers.get(&from), step.after.peers.get(&from));
         let (Some(peer), Some(before), Some(after)) = (self.peers.get_mut(&from), before, after) else {
             return Ok(());
@@ -150,11 +152,11 @@ impl Leading {
         peer.sent &= after.matched <= before.matched && after.next <= before.next;
         let lacks = after.next <= step.after.tip.height && after.in_flight == 0;
         let asked = step
-            .said()
+            .sent_messages()
             .any(|(to, message)| to == from && matches!(message, Message::Append(_)));
-        if lacks && !peer.sent && !asked && self.reads == 0 {
+        if lacks && !peer.sent && !asked && self.pending_fetches == 0 {
             let next = after.next;
-            return broken(
+            return contract_violation(
                 "R-7",
                 format!("{from} has received everything sent, but block {next} is not sent"),
             );
@@ -162,37 +164,37 @@ impl Leading {
         Ok(())
     }
 
-    fn loses_no_time(&self, step: &Step<'_>) -> Verdict {
+    fn check_deadlines(&self, step: &Step<'_>) -> Verdict {
         let (now, longest) = (step.now, step.settings.election_max_ms);
-        let lost = |peer: &Peer| peer.waits.is_some_and(|since| now.since(since) > longest);
+        let lost = |peer: &Peer| peer.waiting_since.is_some_and(|since| now.since(since) > longest);
         if let Some((slot, _)) = self.peers.iter().find(|(_, peer)| lost(peer)) {
-            return broken(
+            return contract_violation(
                 "R-13",
                 format!("blocks in flight to {slot} were lost and not sent again"),
             );
         }
         let limit = longest.saturating_mul(3);
         if self.idle.is_some_and(|since| now.since(since) > limit) {
-            return broken("V-12", format!("the leader has refused proposals for {limit} ms"));
+            return contract_violation("V-12", format!("the leader has refused proposals for {limit} ms"));
         }
         let limit = step.settings.stall_ms.saturating_mul(2).saturating_add(longest);
         if self.behind.is_some_and(|since| now.since(since) > limit) {
             let detail = format!("the leader's disk has lagged behind the commit height for {limit} ms");
-            return broken("D-9", detail);
+            return contract_violation("D-9", detail);
         }
         Ok(())
     }
 
     /// On a tick, a leader may step down only if no quorum is responding or making progress.
-    fn goes_for_a_reason(&self, step: &Step<'_>) -> Verdict {
+    fn check_step_down(&self, step: &Step<'_>) -> Verdict {
         let lately = |slot: Slot| {
-            let rose = self.peers.get(&slot).and_then(|peer| peer.rose);
+            let rose = self.peers.get(&slot).and_then(|peer| peer.last_advance);
             rose.is_some_and(|rose| step.now.since(rose) < step.settings.election_min_ms)
         };
         let own = step.after.slot;
-        let gets_on = quorum::reached(step.members, |slot| slot == own || lately(slot));
+        let gets_on = quorum::is_quorum(step.members, |slot| slot == own || lately(slot));
         if gets_on && matches!(step.cause, Cause::Tick) {
-            return broken(
+            return contract_violation(
                 "P-6",
                 "the leader stepped down although a quorum is making progress".to_owned(),
             );

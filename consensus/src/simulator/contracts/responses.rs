@@ -5,29 +5,29 @@
 //! - A rejection of a matching `Append` reports only a block that the leader has.
 //! - A leader that presents a conflicting block is not followed (H-1).
 
-use super::{Cause, Contact, Step, Verdict, broken};
+use super::{Cause, Contact, Step, Verdict, contract_violation};
 use crate::engine::Role;
 use crate::message::{Message, Rejected};
 use crate::output::{LogOperation, Output};
 
-pub(super) fn judge(step: &Step<'_>) -> Verdict {
+pub(super) fn check_responses(step: &Step<'_>) -> Verdict {
     match step.cause {
-        Cause::Void(rule) if !step.first => changes_nothing(step, rule),
+        Cause::Void(rule) if !step.first => check_no_effect(step, rule),
         Cause::Append(contact) => {
-            for (_, message) in step.said() {
+            for (_, message) in step.sent_messages() {
                 if let Message::Rejected(refusal) = message {
-                    confirms_lawfully(step, contact, refusal)?;
-                    shows_what_is_shared(step, contact, refusal)?;
+                    check_read_token_echo(step, contact, refusal)?;
+                    check_reported_tip(step, contact, refusal)?;
                 }
             }
-            follows_no_contradiction(step, contact)
+            check_conflict_not_followed(step, contact)
         }
         _ => Ok(()),
     }
 }
 
 /// Checks that a stale message causes no output, except for a write of piggybacked records that were already due.
-fn changes_nothing(step: &Step<'_>, rule: &'static str) -> Verdict {
+fn check_no_effect(step: &Step<'_>, rule: &'static str) -> Verdict {
     let waited = |done: &LogOperation<_>| {
         matches!(
             done,
@@ -39,44 +39,44 @@ fn changes_nothing(step: &Step<'_>, rule: &'static str) -> Verdict {
         _ => true,
     };
     match step.outputs.iter().find(other) {
-        Some(output) => broken(rule, format!("a message that should be ignored caused {output:?}")),
+        Some(output) => contract_violation(rule, format!("a message that should be ignored caused {output:?}")),
         None => Ok(()),
     }
 }
 
-fn confirms_lawfully(step: &Step<'_>, contact: &Contact, refusal: &Rejected) -> Verdict {
+fn check_read_token_echo(step: &Step<'_>, contact: &Contact, refusal: &Rejected) -> Verdict {
     let role = step.after.role;
     let takes_part = !matches!(role, Role::Waiting | Role::Recovering);
     if refusal.read_token == 0 || (takes_part && refusal.term == contact.term) {
         return Ok(());
     }
     let (asked, own) = (contact.term, refusal.term);
-    broken(
+    contract_violation(
         "C-2r",
         format!("a {role:?} in term {own} echoed the read token of an Append from term {asked}"),
     )
 }
 
 /// Reporting a divergent tip would make the leader probe ever lower, for blocks that both logs have (D-8, D-10).
-fn shows_what_is_shared(step: &Step<'_>, contact: &Contact, refusal: &Rejected) -> Verdict {
+fn check_reported_tip(step: &Step<'_>, contact: &Contact, refusal: &Rejected) -> Verdict {
     let fits = contact.held == Some(contact.previous) && contact.term >= step.before.term;
     let shared = contact.last.height.max(step.after.commit.height);
     if !fits || refusal.tip.height <= shared {
         return Ok(());
     }
     let (shown, previous) = (refusal.tip, contact.previous);
-    broken(
+    contract_violation(
         "R-16",
         format!("reported tip {shown} although the leader's {previous} matches"),
     )
 }
 
-fn follows_no_contradiction(step: &Step<'_>, contact: &Contact) -> Verdict {
+fn check_conflict_not_followed(step: &Step<'_>, contact: &Contact) -> Verdict {
     let (from, shown) = (contact.from, contact.previous);
     let heard = contact.term == step.after.term && shown.term <= contact.term && contact.last == shown;
     let contradicts = contact.held.filter(|held| held.term == shown.term && *held != shown);
     match contradicts.filter(|_| heard && step.after.leader == Some(from)) {
-        Some(held) => broken(
+        Some(held) => contract_violation(
             "H-1",
             format!("follows {from}, which presented {shown} in conflict with {held}"),
         ),

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_crypto::id::Slot;
 
-use super::{Cause, Step, Verdict, broken};
+use super::{Cause, Step, Verdict, contract_violation};
 use crate::engine::Role;
 use crate::input::Tick;
 use crate::message::Message;
@@ -20,14 +20,14 @@ use crate::quorum;
 #[derive(Clone, Debug)]
 pub(super) struct Starts {
     /// Whether the disk records an unfinished recovery.
-    lacks: bool,
+    recovery_on_disk: bool,
     /// Whether this process has recorded the end of a recovery.
     recovered: bool,
     claimed: bool,
     /// The peers that have sent a `Welcome` to this process.
     answered: BTreeSet<Slot>,
     /// Those of them that were active.
-    sound: BTreeSet<Slot>,
+    active_peers: BTreeSet<Slot>,
     /// When each peer was last sent a `Hello`.
     asked: BTreeMap<Slot, Tick>,
 }
@@ -35,34 +35,34 @@ pub(super) struct Starts {
 impl Starts {
     pub(super) fn new(lacks: bool) -> Self {
         Self {
-            lacks,
+            recovery_on_disk: lacks,
             recovered: false,
             claimed: false,
             answered: BTreeSet::new(),
-            sound: BTreeSet::new(),
+            active_peers: BTreeSet::new(),
             asked: BTreeMap::new(),
         }
     }
 
-    pub(super) fn judge(&mut self, step: &Step<'_>) -> Verdict {
+    pub(super) fn check_step(&mut self, step: &Step<'_>) -> Verdict {
         let role = step.after.role;
         let apart = matches!(role, Role::Waiting | Role::Recovering);
         if let Cause::Welcome(from, takes_part) = step.cause {
             self.answered.insert(*from);
-            self.sound.extend(takes_part.then_some(*from));
+            self.active_peers.extend(takes_part.then_some(*from));
         }
-        for (to, message) in step.said() {
+        for (to, message) in step.sent_messages() {
             if matches!(message, Message::Hello(_)) {
                 self.asked.insert(to, step.now);
             }
         }
-        for operation in step.written() {
+        for operation in step.log_operations() {
             match operation {
                 LogOperation::Start(_) => self.claimed = true,
-                LogOperation::Recover(Some(_)) => self.lacks = true,
+                LogOperation::Recover(Some(_)) => self.recovery_on_disk = true,
                 LogOperation::Recover(None) => {
-                    (self.lacks, self.recovered) = (false, true);
-                    self.is_vouched_for(step)?;
+                    (self.recovery_on_disk, self.recovered) = (false, true);
+                    self.check_enough_active_peers(step)?;
                 }
                 LogOperation::SetVote(record) if apart && record.voted_for.is_none() => {
                     if matches!(step.cause, Cause::Tick | Cause::Welcome(..)) {
@@ -70,35 +70,38 @@ impl Starts {
                             "the vote in term {} is free again, although it may have been cast",
                             record.term
                         );
-                        return broken("D-10", detail);
+                        return contract_violation("D-10", detail);
                     }
                 }
                 _ => {}
             }
         }
-        if !apart && self.lacks {
-            return broken("D-10", format!("a {role:?} has an unfinished recovery on disk"));
+        if !apart && self.recovery_on_disk {
+            return contract_violation("D-10", format!("a {role:?} has an unfinished recovery on disk"));
         }
-        if role == Role::Recovering && !self.lacks && !self.recovered {
-            return broken("D-10", "the recovery is not recorded on disk".to_owned());
+        if role == Role::Recovering && !self.recovery_on_disk && !self.recovered {
+            return contract_violation("D-10", "the recovery is not recorded on disk".to_owned());
         }
         if role == Role::Waiting && !self.claimed && matches!(step.cause, Cause::Tick) {
-            return self.asks_every_voter(step);
+            return self.check_hello_resent(step);
         }
         Ok(())
     }
 
     /// This node and the peers not known to be active must not form a quorum, because all of them may have lost the
     /// same blocks.
-    fn is_vouched_for(&self, step: &Step<'_>) -> Verdict {
-        if quorum::reached(step.members, |slot| !self.sound.contains(&slot)) {
-            let detail = format!("the recovery ended with only {:?} known to be active", self.sound);
-            return broken("D-10", detail);
+    fn check_enough_active_peers(&self, step: &Step<'_>) -> Verdict {
+        if quorum::is_quorum(step.members, |slot| !self.active_peers.contains(&slot)) {
+            let detail = format!(
+                "the recovery ended with only {:?} known to be active",
+                self.active_peers
+            );
+            return contract_violation("D-10", detail);
         }
         Ok(())
     }
 
-    fn asks_every_voter(&self, step: &Step<'_>) -> Verdict {
+    fn check_hello_resent(&self, step: &Step<'_>) -> Verdict {
         let patience = step.settings.heartbeat_ms.saturating_mul(2);
         let voters = step.members.voters.union(&step.members.outgoing);
         let mut silent = voters.filter(|slot| step.sessions.contains_key(slot) && !self.answered.contains(slot));
@@ -107,7 +110,7 @@ impl Starts {
             asked.is_some_and(|asked| step.now.since(*asked) > patience)
         };
         match silent.find(late) {
-            Some(slot) => broken("D-10", format!("Hello is not sent again to voter {slot}")),
+            Some(slot) => contract_violation("D-10", format!("Hello is not sent again to voter {slot}")),
             None => Ok(()),
         }
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Term};
 
-use super::{Step, Verdict, broken};
+use super::{Step, Verdict, contract_violation};
 use crate::output::{LogOperation, Output};
 
 /// The last recorded signature, and the blocks reported as corrupt.
@@ -33,12 +33,12 @@ impl Stored {
         self.damaged.insert(height, hash);
     }
 
-    pub(super) fn judge(&mut self, step: &Step<'_>) -> Verdict {
-        for operation in step.written() {
+    pub(super) fn check_step(&mut self, step: &Step<'_>) -> Verdict {
+        for operation in step.log_operations() {
             match operation {
-                LogOperation::Signed { view, block } => self.signs(*view, *block)?,
+                LogOperation::Signed { view, block } => self.check_signature_order(*view, *block)?,
                 LogOperation::Restore(block) if self.damaged.get(&block.id.height) != Some(&block.id.hash) => {
-                    return broken(
+                    return contract_violation(
                         "R-18",
                         format!("{} was written in place of a different block", block.id),
                     );
@@ -49,7 +49,7 @@ impl Stored {
         for output in step.outputs {
             match output {
                 Output::Sign { view, block, .. } if self.signed != Some((*view, *block)) => {
-                    return broken("H-5", format!("signed {block} in term {view} without recording it"));
+                    return contract_violation("H-5", format!("signed {block} in term {view} without recording it"));
                 }
                 Output::Persist {
                     operations,
@@ -58,7 +58,7 @@ impl Stored {
                 } => {
                     let remembers = |done: &LogOperation<_>| matches!(done, LogOperation::Remember { .. });
                     if operations.iter().any(remembers) {
-                        return broken("D-10", "a peer's promise was written without an fsync".to_owned());
+                        return contract_violation("D-10", "a peer's promise was written without an fsync".to_owned());
                     }
                 }
                 _ => {}
@@ -67,11 +67,11 @@ impl Stored {
         Ok(())
     }
 
-    fn signs(&mut self, view: Term, block: BlockId) -> Verdict {
+    fn check_signature_order(&mut self, view: Term, block: BlockId) -> Verdict {
         let place = |(view, id): (Term, BlockId)| (view, id.height);
         let before = self.signed.replace((view, block));
         match before.filter(|last| *last != (view, block) && place(*last) >= (view, block.height)) {
-            Some((last, id)) => broken(
+            Some((last, id)) => contract_violation(
                 "H-5",
                 format!("signed {block} in term {view} after {id} in term {last}"),
             ),

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::Slot;
 
-use super::{Cause, Step, Verdict, broken};
+use super::{Cause, Step, Verdict, contract_violation};
 use crate::engine::Role;
 use crate::input::Tick;
 use crate::message::{Message, VoteRequest};
@@ -25,28 +25,28 @@ pub(super) struct Votes {
 }
 
 impl Votes {
-    pub(super) fn judge(&mut self, step: &Step<'_>) -> Verdict {
+    pub(super) fn check_step(&mut self, step: &Step<'_>) -> Verdict {
         for output in step.outputs {
             if let Output::Evidence(evidence) = output {
                 let until = step.now.plus(step.settings.election_max_ms);
                 let before = self.suspects.insert(evidence.by, until);
                 if before.is_some_and(|until| step.now < until) {
                     let by = evidence.by;
-                    return broken(
+                    return contract_violation(
                         "H-1",
                         format!("reported evidence against {by} again during its penalty"),
                     );
                 }
             }
         }
-        for (to, message) in step.said() {
+        for (to, message) in step.sent_messages() {
             match (message, step.cause) {
                 (Message::VoteAnswer(answer) | Message::PreVoteAnswer(answer), Cause::Request(from, request))
                     if answer.granted && to == *from =>
                 {
-                    self.grants(step, to, request)?;
+                    self.check_grant(step, to, request)?;
                 }
-                (Message::RequestVote(request), cause) if request.transfer => obeys_its_leader(step, cause)?,
+                (Message::RequestVote(request), cause) if request.transfer => check_transfer_campaign(step, cause)?,
                 (Message::Accepted(_) | Message::Rejected(_), Cause::Append(contact))
                     if step.after.leader == Some(contact.from) && contact.term == step.after.term =>
                 {
@@ -58,13 +58,13 @@ impl Votes {
         Ok(())
     }
 
-    fn grants(&self, step: &Step<'_>, to: Slot, request: &VoteRequest) -> Verdict {
+    fn check_grant(&self, step: &Step<'_>, to: Slot, request: &VoteRequest) -> Verdict {
         let (shown, own) = (request.last, step.before.tip);
         if (shown.term, shown.height) < (own.term, own.height) {
-            return broken("V-6", format!("voted for {to}, whose tip {shown} is behind {own}"));
+            return contract_violation("V-6", format!("voted for {to}, whose tip {shown} is behind {own}"));
         }
         if self.suspects.get(&to).is_some_and(|until| step.now < *until) {
-            return broken(
+            return contract_violation(
                 "H-1",
                 format!("voted for {to}, which has just presented a conflicting block"),
             );
@@ -74,16 +74,16 @@ impl Votes {
         let lives = self.leader_heard.is_some_and(|heard| step.now.since(heard) < least);
         if !request.transfer && (step.before.role == Role::Leader || (follows && lives)) {
             let leader = step.before.leader;
-            return broken("V-10", format!("voted for {to} while leader {leader:?} is alive"));
+            return contract_violation("V-10", format!("voted for {to} while leader {leader:?} is alive"));
         }
         Ok(())
     }
 }
 
-fn obeys_its_leader(step: &Step<'_>, cause: &Cause) -> Verdict {
+fn check_transfer_campaign(step: &Step<'_>, cause: &Cause) -> Verdict {
     match cause {
         Cause::Order(from, order) if step.before.leader == Some(*from) && order.term == step.before.term => Ok(()),
-        _ => broken(
+        _ => contract_violation(
             "V-12",
             format!("skipped the pre-vote without its leader's request, on {cause:?}"),
         ),

@@ -169,7 +169,7 @@ impl History {
                 .iter()
                 .any(|other| other.slot == slot && holds(other.durable_chain(), upto))
         };
-        if !quorum::majority(&voters, durable) {
+        if !quorum::is_majority(&voters, durable) {
             self.breaks("I6");
         }
         let term = node.status.term;

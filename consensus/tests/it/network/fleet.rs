@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 
-use quipu_consensus::simulator::checkers::{Violation, meaning};
+use quipu_consensus::simulator::checkers::{Violation, describe_invariant};
 use quipu_consensus::simulator::coverage::Coverage;
 use quipu_consensus::simulator::run::Report;
 
@@ -78,7 +78,11 @@ impl fmt::Display for Totals {
         )?;
         for (seed, violation) in &self.violations {
             let Violation { invariant, detail } = violation;
-            writeln!(out, "seed {seed} breaks {invariant} ({}): {detail}", meaning(invariant))?;
+            writeln!(
+                out,
+                "seed {seed} breaks {invariant} ({}): {detail}",
+                describe_invariant(invariant)
+            )?;
         }
         write!(out, "{}", self.line())
     }

@@ -11,7 +11,7 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use quipu_consensus::simulator::checkers::meaning;
+use quipu_consensus::simulator::checkers::describe_invariant;
 use quipu_consensus::simulator::run::Report;
 
 use super::fleet::{Totals, run_seeds};
@@ -188,7 +188,7 @@ fn shown(report: &Report, lines: usize) -> ExitCode {
         "\nseed {} breaks {invariant}: {}\n{invariant} is: {}",
         report.seed,
         violation.detail,
-        meaning(invariant)
+        describe_invariant(invariant)
     );
     ExitCode::FAILURE
 }

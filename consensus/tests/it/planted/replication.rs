@@ -15,7 +15,7 @@ mutants! {
             let mut heights: Vec<Height> = configuration.voters.iter().map(|voter| held(*voter)).collect();
             heights.sort_unstable();
             let place = heights.len().div_ceil(2);
-            heights.get(place).copied().unwrap_or_else(|| quorum::height(configuration, held))
+            heights.get(place).copied().unwrap_or_else(|| quorum::quorum_height(configuration, held))
         }
     }
     /// R-1, figure 8: older blocks are committed by counting.
@@ -70,14 +70,14 @@ mutants! {
     CommitsOnTheUnion, Ordinary 4, "I6", "m06_while_joint_each_majority_decides": {
         fn quorum_height(&self, configuration: &Configuration, held: &dyn Fn(Slot) -> Height) -> Height {
             let voters = configuration.voters.union(&configuration.outgoing).copied().collect();
-            quorum::height(&Configuration { voters, ..Configuration::default() }, held)
+            quorum::quorum_height(&Configuration { voters, ..Configuration::default() }, held)
         }
     }
     /// M-11: those who only listen are counted.
     CountsLearners, Ordinary 4, "I6", "m11_who_only_listens_is_never_counted": {
         fn quorum_height(&self, configuration: &Configuration, held: &dyn Fn(Slot) -> Height) -> Height {
             let voters = configuration.voters.union(&configuration.learners).copied().collect();
-            quorum::height(&Configuration { voters, ..configuration.clone() }, held)
+            quorum::quorum_height(&Configuration { voters, ..configuration.clone() }, held)
         }
     }
     /// the first block of a term is a client's, if one comes.

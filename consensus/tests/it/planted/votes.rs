@@ -96,13 +96,13 @@ mutants! {
     MajorityOfTheUnion, Ordinary 28, "I1", "m06_while_joint_each_majority_decides": {
         fn quorum(&self, configuration: &Configuration, agree: &dyn Fn(Slot) -> bool) -> bool {
             let all = configuration.voters.union(&configuration.outgoing).copied().collect();
-            quorum::majority(&all, agree)
+            quorum::is_majority(&all, agree)
         }
     }
     /// M-6: while joint, the incoming voters decide alone.
     IncomingDecideAlone, Ordinary 12, "I1", "m06_while_joint_each_majority_decides": {
         fn quorum(&self, configuration: &Configuration, agree: &dyn Fn(Slot) -> bool) -> bool {
-            quorum::majority(&configuration.voters, agree)
+            quorum::is_majority(&configuration.voters, agree)
         }
     }
     /// P-2, P-5: a leader that nobody answers goes on leading.

@@ -426,7 +426,7 @@ impl<R: Rules + Clone> Script<R> {
         match effect {
             Effect::Write { seq, write, sync } => {
                 self.say(format!("{slot} writes {}", show::write(&write)));
-                self.node(slot).disk.ask(seq, write, sync);
+                self.node(slot).disk.submit(seq, write, sync);
             }
             Effect::Send {
                 to,

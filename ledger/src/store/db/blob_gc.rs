@@ -12,11 +12,11 @@ use crate::store::error::StoreError;
 use crate::store::schema::Family;
 
 /// The number of blocks between checks. Garbage only shows after a compaction, which is far less frequent.
-const LOOK_EVERY: u32 = 64;
+const CHECK_INTERVAL_BLOCKS: u32 = 64;
 /// Collection starts when more than 1 in this many blob bytes is garbage.
-const BEGIN_AT: u64 = 5;
+const START_AT_ONE_IN: u64 = 5;
 /// Collection stops at 1 in this many bytes. The hysteresis avoids rewriting RocksDB's options file often.
-const END_AT: u64 = 10;
+const STOP_AT_ONE_IN: u64 = 10;
 
 /// Whether blob garbage collection is enabled in RocksDB.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,14 +31,14 @@ enum Reclaiming {
 /// Turns blob garbage collection on and off according to the share of garbage.
 #[derive(Debug, Default)]
 pub(crate) struct Reclaimer {
-    reclaiming: Reclaiming,
-    blocks_until_look: u32,
+    state: Reclaiming,
+    blocks_until_check: u32,
 }
 
 impl Store {
     /// Must be called once for each executed block.
-    pub(crate) fn watch_garbage(&self) {
-        let mut reclaimer = self.0.reclaimer.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn tick_blob_gc(&self) {
+        let mut reclaimer = self.0.blob_gc.lock().unwrap_or_else(PoisonError::into_inner);
         // An error only delays freeing space, and the next check retries. A failing disk shows in the next write.
         let _looked = reclaimer.tick(&self.0.database);
     }
@@ -46,23 +46,23 @@ impl Store {
 
 impl Reclaimer {
     fn tick(&mut self, database: &Database) -> Result<(), StoreError> {
-        self.blocks_until_look = self.blocks_until_look.saturating_sub(1);
-        if self.blocks_until_look > 0 {
+        self.blocks_until_check = self.blocks_until_check.saturating_sub(1);
+        if self.blocks_until_check > 0 {
             return Ok(());
         }
-        self.blocks_until_look = LOOK_EVERY;
-        let all = database.number(Family::State, "rocksdb.live-blob-file-size")?;
-        let garbage = database.number(Family::State, "rocksdb.live-blob-file-garbage-size")?;
-        let one_of = match self.reclaiming {
-            Reclaiming::On => END_AT,
-            Reclaiming::Off | Reclaiming::Unknown => BEGIN_AT,
+        self.blocks_until_check = CHECK_INTERVAL_BLOCKS;
+        let all = database.int_property(Family::State, "rocksdb.live-blob-file-size")?;
+        let garbage = database.int_property(Family::State, "rocksdb.live-blob-file-garbage-size")?;
+        let one_of = match self.state {
+            Reclaiming::On => STOP_AT_ONE_IN,
+            Reclaiming::Off | Reclaiming::Unknown => START_AT_ONE_IN,
         };
         let worth = garbage.saturating_mul(one_of) > all;
         let wanted = if worth { Reclaiming::On } else { Reclaiming::Off };
-        if wanted != self.reclaiming {
-            self.reclaiming = Reclaiming::Unknown;
-            database.switch(Family::State, "enable_blob_garbage_collection", worth)?;
-            self.reclaiming = wanted;
+        if wanted != self.state {
+            self.state = Reclaiming::Unknown;
+            database.set_bool_option(Family::State, "enable_blob_garbage_collection", worth)?;
+            self.state = wanted;
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ mod tests {
         }
         database.write(batch, Durability::Derived).unwrap();
         database.compact(Family::State, &[], &[u8::MAX; 5]).unwrap();
-        (0..LOOK_EVERY).for_each(|_| reclaimer.tick(database).unwrap());
+        (0..CHECK_INTERVAL_BLOCKS).for_each(|_| reclaimer.tick(database).unwrap());
     }
 
     fn files_of_values(database: &Database) -> Vec<std::path::PathBuf> {

@@ -34,7 +34,7 @@ const APPEND_ONLY: [Family; 5] = [
     Family::Results,
 ];
 /// How often the number of level-0 tables is checked. The Rust binding has no callback for flushes.
-const POLL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long opening a store waits for a backlog to be compacted. The rest is done while the store is in use.
 const BACKLOG_WAIT: Duration = Duration::from_secs(10);
 
@@ -75,7 +75,7 @@ impl Compactor {
     /// Abandons the compactions in progress, RocksDB's own included, and starts no more.
     pub(crate) fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
-        self.database.end_merges();
+        self.database.cancel_compactions();
     }
 }
 
@@ -111,7 +111,7 @@ impl Worker {
                 self.pass(|layout, _| layout.coalesce());
             }
             drop(first_pass.take());
-            thread::park_timeout(POLL);
+            thread::park_timeout(POLL_INTERVAL);
         }
     }
 
@@ -138,7 +138,7 @@ impl Worker {
     ) -> Result<(), StoreError> {
         let mut previous = None;
         while !self.is_stopped() {
-            let blob_bytes = self.database.number(family, "rocksdb.live-blob-file-size")?;
+            let blob_bytes = self.database.int_property(family, "rocksdb.live-blob-file-size")?;
             let layout = Layout::new(self.database.tables(family)?, blob_bytes, &self.damaged);
             // RocksDB's C API does not report a failed compaction: it shows as the same step coming up again.
             let Some(step) = choose(&layout, family).filter(|step| previous.as_ref() != Some(step)) else {

@@ -19,7 +19,7 @@ const MIB: usize = 1024 * 1024;
 const MAX_MEMTABLE: usize = 1024 * MIB;
 /// A size amplification limit, in percent, that is never reached. A larger one would overflow when RocksDB multiplies
 /// it by a size in bytes.
-const NEVER_TOO_LARGE: i32 = 1_000_000;
+const UNLIMITED_SIZE_AMPLIFICATION: i32 = 1_000_000;
 
 /// The store settings that an operator can tune.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,16 +100,16 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
     settings.set_compression_type(DBCompressionType::Lz4);
     match family {
         Family::State => {
-            ask_filters_first(&mut settings, &mut table);
+            enable_bloom_filters(&mut settings, &mut table);
             // Blobs are compressed one by one, which gains little on small values and takes a quarter of a flush's
             // time. Large compressible values take more space as a result, but are still compressed in the log.
-            blobs(&mut settings, 128, DBCompressionType::None, cache);
+            enable_blob_files(&mut settings, 128, DBCompressionType::None, cache);
             // While blob garbage collection is enabled, compactions relocate values out of the oldest quarter of the
             // files.
             settings.set_blob_gc_age_cutoff(0.25);
         }
-        Family::Transactions | Family::Recent | Family::Places => ask_filters_first(&mut settings, &mut table),
-        Family::Bodies => blobs(&mut settings, 4 * 1024, DBCompressionType::Lz4, cache),
+        Family::Transactions | Family::Recent | Family::Places => enable_bloom_filters(&mut settings, &mut table),
+        Family::Bodies => enable_blob_files(&mut settings, 4 * 1024, DBCompressionType::Lz4, cache),
         Family::Meta
         | Family::Headers
         | Family::Certificates
@@ -123,7 +123,7 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
         settings.set_compression_type(DBCompressionType::None);
     }
     settings.set_block_based_table_factory(&table);
-    merges(&mut settings, family, options.merge_at);
+    configure_compaction(&mut settings, family, options.merge_at);
     settings
 }
 
@@ -163,7 +163,7 @@ fn table(family: Family, cache: &Cache) -> BlockBasedOptions {
 }
 
 /// Sets the compaction style and triggers.
-fn merges(settings: &mut Options, family: Family, merge_at: i32) {
+fn configure_compaction(settings: &mut Options, family: Family, merge_at: i32) {
     let merge_at = match family {
         // These are never scanned, so more tables cost little.
         Family::Transactions | Family::Recent => merge_at.saturating_mul(2),
@@ -186,7 +186,7 @@ fn merges(settings: &mut Options, family: Family, merge_at: i32) {
     // `recent` entries. So merge only tables of similar size, and never because of their age.
     if matches!(family, Family::Transactions | Family::Recent | Family::History) {
         let mut merging = UniversalCompactOptions::default();
-        merging.set_max_size_amplification_percent(NEVER_TOO_LARGE);
+        merging.set_max_size_amplification_percent(UNLIMITED_SIZE_AMPLIFICATION);
         settings.set_universal_compaction_options(&merging);
         settings.set_periodic_compaction_seconds(0);
         settings.set_ttl(0);
@@ -194,7 +194,7 @@ fn merges(settings: &mut Options, family: Family, merge_at: i32) {
 }
 
 /// Enables Bloom filters in memtables and tables, for families where most lookups miss (new keys, unseen ids).
-fn ask_filters_first(settings: &mut Options, table: &mut BlockBasedOptions) {
+fn enable_bloom_filters(settings: &mut Options, table: &mut BlockBasedOptions) {
     table.set_bloom_filter(10.0, false);
     settings.set_memtable_whole_key_filtering(true);
     // A transaction takes about 700 bytes of memtable over all families, so this gives about 11 bits per key.
@@ -202,7 +202,7 @@ fn ask_filters_first(settings: &mut Options, table: &mut BlockBasedOptions) {
 }
 
 /// Stores values of at least `from` bytes in blob files, so that compaction moves only references to them.
-fn blobs(settings: &mut Options, from: u64, packed: DBCompressionType, cache: &Cache) {
+fn enable_blob_files(settings: &mut Options, from: u64, packed: DBCompressionType, cache: &Cache) {
     settings.set_enable_blob_files(true);
     settings.set_min_blob_size(from);
     settings.set_blob_compression_type(packed);

@@ -32,16 +32,16 @@ impl Store {
     ///
     /// # Errors
     /// If a RocksDB property cannot be read.
-    pub fn load_now(&self) -> Result<Load, StoreError> {
+    pub fn stats(&self) -> Result<Load, StoreError> {
         let database = &self.0.database;
         let sum = |property: &str| {
             let mut families = Family::ALL.into_iter();
             families.try_fold(0_u64, |sum, family| {
-                Ok::<_, StoreError>(sum.saturating_add(database.number(family, property)?))
+                Ok::<_, StoreError>(sum.saturating_add(database.int_property(family, property)?))
             })
         };
         // These describe the whole database or the shared cache, so any column family gives the same value.
-        let any = |property: &str| database.number(Family::Meta, property);
+        let any = |property: &str| database.int_property(Family::Meta, property);
         let (stopped, errors) = self.stopped_and_failed()?;
         Ok(Load {
             tables: sum("rocksdb.live-sst-files-size")?,
@@ -64,8 +64,8 @@ impl Store {
     /// If a RocksDB property cannot be read.
     pub fn stopped_and_failed(&self) -> Result<(bool, u64), StoreError> {
         let database = &self.0.database;
-        let stopped = database.number_of_all("rocksdb.is-write-stopped")? > 0;
+        let stopped = database.db_int_property("rocksdb.is-write-stopped")? > 0;
         // RocksDB counts background errors only on the default column family.
-        Ok((stopped, database.number_of_all("rocksdb.background-errors")?))
+        Ok((stopped, database.db_int_property("rocksdb.background-errors")?))
     }
 }

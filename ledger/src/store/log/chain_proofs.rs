@@ -11,14 +11,14 @@ use quipu_crypto::merkle::{self, Frontier};
 use rocksdb::DBRawIterator;
 
 use crate::rules;
-use crate::store::db::{bulk_read, failed};
+use crate::store::db::{bulk_read, read_error};
 use crate::store::error::{BlockDamage, StoreError};
 use crate::store::schema::{Family, decode_header_record, decode_height_key, height_key};
 use crate::store::{Store, decoded, log};
 
 /// The number of blocks in a cached subtree. It is a power of two, so the subtree roots are nodes of the full tree and
 /// can serve as the leaves of its upper part.
-const PIECE: u64 = 1024;
+const SUBTREE_BLOCKS: u64 = 1024;
 
 /// The roots of the complete subtrees, from block 0 on.
 #[derive(Default)]
@@ -41,13 +41,16 @@ impl Store {
     /// If a header is corrupt.
     pub(crate) fn branch_path(&self, height: Height, fork: Height, others: &[Hash]) -> Result<Vec<Hash>, StoreError> {
         let executed = fork.min(self.position().executed);
-        let (mut pieces, mut rest) = self.pieces(executed)?;
+        let (mut pieces, mut rest) = self.subtrees_below(executed)?;
         rest.extend(self.chain_leaves(executed.get(), fork.since(executed))?);
         rest.extend(others.iter().map(rules::chain_leaf));
-        let (piece, within) = (height.get().div_euclid(PIECE), height.get().rem_euclid(PIECE));
-        let length = usize::try_from(PIECE).unwrap_or(usize::MAX);
+        let (piece, within) = (
+            height.get().div_euclid(SUBTREE_BLOCKS),
+            height.get().rem_euclid(SUBTREE_BLOCKS),
+        );
+        let length = usize::try_from(SUBTREE_BLOCKS).unwrap_or(usize::MAX);
         let leaves = match usize::try_from(piece).unwrap_or(usize::MAX).checked_sub(pieces.len()) {
-            None => self.chain_leaves(piece.saturating_mul(PIECE), PIECE)?,
+            None => self.chain_leaves(piece.saturating_mul(SUBTREE_BLOCKS), SUBTREE_BLOCKS)?,
             Some(later) => rest.chunks(length).nth(later).unwrap_or_default().to_vec(),
         };
         pieces.extend(rest.chunks(length).map(merkle::root));
@@ -60,7 +63,7 @@ impl Store {
     /// # Errors
     /// If a header is corrupt.
     pub(crate) fn frontier_below(&self, height: Height) -> Result<Frontier, StoreError> {
-        let (pieces, rest) = self.pieces(height)?;
+        let (pieces, rest) = self.subtrees_below(height)?;
         let peaks = [pieces, rest].into_iter().flat_map(|leaves| {
             let mut frontier = Frontier::new();
             leaves.into_iter().for_each(|leaf| frontier.push(leaf));
@@ -90,20 +93,23 @@ impl Store {
     }
 
     /// For the blocks below `height`, returns the roots of the complete subtrees and the remaining leaves.
-    fn pieces(&self, height: Height) -> Result<(Vec<Hash>, Vec<Hash>), StoreError> {
+    fn subtrees_below(&self, height: Height) -> Result<(Vec<Hash>, Vec<Hash>), StoreError> {
         debug_assert!(height <= self.position().executed, "only executed blocks may be cached");
-        let whole = height.get().div_euclid(PIECE);
-        let mut known = self.0.pieces.lock().unwrap_or_else(PoisonError::into_inner);
+        let whole = height.get().div_euclid(SUBTREE_BLOCKS);
+        let mut known = self.0.chain_subtrees.lock().unwrap_or_else(PoisonError::into_inner);
         let mut next = u64::try_from(known.0.len()).unwrap_or(u64::MAX);
         while next < whole {
-            let leaves = self.chain_leaves(next.saturating_mul(PIECE), PIECE)?;
+            let leaves = self.chain_leaves(next.saturating_mul(SUBTREE_BLOCKS), SUBTREE_BLOCKS)?;
             known.0.push(merkle::root(&leaves));
             next = next.saturating_add(1);
         }
         let pieces = known.0.iter().take(usize::try_from(whole).unwrap_or(usize::MAX));
         let pieces = pieces.copied().collect();
         drop(known);
-        let rest = self.chain_leaves(whole.saturating_mul(PIECE), height.get().rem_euclid(PIECE))?;
+        let rest = self.chain_leaves(
+            whole.saturating_mul(SUBTREE_BLOCKS),
+            height.get().rem_euclid(SUBTREE_BLOCKS),
+        )?;
         Ok((pieces, rest))
     }
 
@@ -115,8 +121,8 @@ impl Store {
         for number in (first..).zip(0..count).map(|(number, _)| Height(number)) {
             let record = records.item().filter(|(key, _)| *key == height_key(number));
             let Some((_, record)) = record else {
-                records.status().map_err(|error| failed(Family::Headers, error))?;
-                return Err(log::missing(number));
+                records.status().map_err(|error| read_error(Family::Headers, error))?;
+                return Err(log::missing_header(number));
             };
             // The stored hash is not checked against its header, because the path's recipient verifies it against a
             // root.
@@ -132,7 +138,9 @@ impl Store {
 }
 
 fn certified_at(records: &DBRawIterator<'_>) -> Result<Option<Height>, StoreError> {
-    records.status().map_err(|error| failed(Family::Certificates, error))?;
+    records
+        .status()
+        .map_err(|error| read_error(Family::Certificates, error))?;
     let key = records.key();
     key.map(|key| decoded(Family::Certificates, key, decode_height_key(key)))
         .transpose()

@@ -44,7 +44,7 @@ impl Missing {
     }
 
     /// If the body at `height` lies in an absent range, returns the first height above that range.
-    fn body(&self, height: Height) -> Option<Height> {
+    fn next_available_body(&self, height: Height) -> Option<Height> {
         let gap = self.gap.filter(|gap| (gap.first..=gap.last.height).contains(&height));
         let above = gap.map(|gap| gap.last.height.next());
         above
@@ -67,8 +67,8 @@ impl Store {
     }
 
     /// The error for a missing body: [`StoreError::NotHere`] if it was pruned or is in the gap, and `damage` otherwise.
-    pub(crate) fn no_body(&self, height: Height, damage: StoreError) -> StoreError {
-        match self.missing().body(height) {
+    pub(crate) fn missing_body_error(&self, height: Height, damage: StoreError) -> StoreError {
+        match self.missing().next_available_body(height) {
             Some(from) => StoreError::NotHere { height, from },
             None => damage,
         }
@@ -79,7 +79,7 @@ impl Store {
     ///
     /// # Errors
     /// If a membership block cannot be read.
-    pub fn longest_memory(&self) -> Result<u64, StoreError> {
+    pub fn replay_window_ms(&self) -> Result<u64, StoreError> {
         let mut longest = 0;
         let mut at = Some(self.tip().height);
         while let Some(height) = at {

@@ -25,7 +25,7 @@ use crate::store::replay::write_only::Unread;
 use crate::store::schema::{Family, HeaderRecord, HistoryRecord, ResultsRecord, height_key, meta};
 use crate::store::state::batch::Derived;
 use crate::store::state::journal;
-use crate::store::{Store, damaged, schema};
+use crate::store::{Store, corrupt_record, schema};
 use crate::sync::HeaderLink;
 use crate::transaction::SignedTransaction;
 
@@ -59,7 +59,7 @@ impl Store {
         }
         let certificates = database.family(Family::Certificates)?;
         batch.put_cf(certificates, height_key(tip.height), codec::encode(certificate));
-        self.write_arrived(batch, Durability::Logged)?;
+        self.write_ingested(batch, Durability::Logged)?;
         self.position().tip = tip;
         Ok(())
     }
@@ -76,21 +76,21 @@ impl Store {
         for block in blocks {
             batch.put_cf(family, height_key(block.header().height), block.body_bytes());
         }
-        self.write_arrived(batch, Durability::Logged)
+        self.write_ingested(batch, Durability::Logged)
     }
 
     /// Records the range of heights for which only headers are stored.
     pub(crate) fn set_gap(&self, gap: Option<Gap>) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         self.put_gap(&mut batch, gap)?;
-        self.write_arrived(batch, Durability::Logged)?;
+        self.write_ingested(batch, Durability::Logged)?;
         self.missing().gap = gap;
         Ok(())
     }
 
     /// Stores the blocks at the top of the gap, given in ascending order, with their results, key history and index
     /// entries. `rest` is the gap that remains.
-    pub(crate) fn put_past(&self, past: &[PastRecord], rest: Option<Gap>) -> Result<(), StoreError> {
+    pub(crate) fn put_backfill(&self, past: &[PastRecord], rest: Option<Gap>) -> Result<(), StoreError> {
         let database = &self.0.database;
         let mut batch = WriteBatch::default();
         let pruned = self.pruned();
@@ -107,29 +107,33 @@ impl Store {
             }
             let applied = block.transactions().iter().zip(0..).zip(&results.outcomes);
             for ((transaction, position), _) in applied.filter(|(_, outcome)| **outcome == Outcome::Applied) {
-                for (key, written) in written(transaction) {
+                for (key, written) in written_keys(transaction) {
                     let key = schema::history_key(&key, Version { height, position });
                     batch.put_cf(database.family(Family::History)?, key, codec::encode(&written));
                 }
             }
         }
-        let deriving = self.deriving();
-        self.put_first(&mut batch, ids)?;
+        let deriving = self.lock_derived_writes();
+        self.index_first_positions(&mut batch, ids)?;
         self.put_gap(&mut batch, rest)?;
-        self.write_arrived(batch, Durability::Logged)?;
+        self.write_ingested(batch, Durability::Logged)?;
         drop(deriving);
         self.missing().gap = rest;
         Ok(())
     }
 
     /// Adds `ids` to the transaction index, keeping the earliest position of each id regardless of arrival order.
-    fn put_first(&self, batch: &mut WriteBatch, ids: BTreeMap<TransactionId, Version>) -> Result<(), StoreError> {
+    fn index_first_positions(
+        &self,
+        batch: &mut WriteBatch,
+        ids: BTreeMap<TransactionId, Version>,
+    ) -> Result<(), StoreError> {
         let database = &self.0.database;
         let family = database.family(Family::Transactions)?;
         let keys: Vec<[u8; 32]> = ids.keys().map(|id| *id.0.as_bytes()).collect();
         let known = database.get_many(Family::Transactions, &keys, |key, value| {
             let known = value.map(schema::decode_position).transpose();
-            known.map_err(|error| damaged(Family::Transactions, key, RecordDamage::Decode(error)))
+            known.map_err(|error| corrupt_record(Family::Transactions, key, RecordDamage::Decode(error)))
         })?;
         for ((id, version), known) in ids.into_iter().zip(known) {
             if known.is_none_or(|known| known > version) {
@@ -141,7 +145,7 @@ impl Store {
 
     /// Deletes the state, the state journal and the replay-protection set, before a snapshot is loaded.
     pub(crate) fn clear_state(&self) -> Result<(), StoreError> {
-        self.position().remembers_after = None;
+        self.position().replay_set_complete_after = None;
         let mut batch = WriteBatch::default();
         for family in [
             Family::State,
@@ -152,7 +156,7 @@ impl Store {
         ] {
             batch.delete_range_cf(self.0.database.family(family)?, [].as_slice(), [u8::MAX; 41].as_slice());
         }
-        self.write_arrived(batch, Durability::Derived)
+        self.write_ingested(batch, Durability::Derived)
     }
 
     /// Writes state records from a snapshot.
@@ -162,28 +166,28 @@ impl Store {
         for (key, stored) in records {
             batch.put_cf(family, key, schema::encode_state_value(stored.as_ref()));
         }
-        self.write_arrived(batch, Durability::Derived)
+        self.write_ingested(batch, Durability::Derived)
     }
 
     /// Appends entries to a state journal that is being rebuilt from a snapshot.
-    pub(crate) fn put_entries(&self, journal: &mut Journal, entries: &[Entry]) -> Result<(), StoreError> {
+    pub(crate) fn put_journal_entries(&self, journal: &mut Journal, entries: &[Entry]) -> Result<(), StoreError> {
         let mut derived = Derived::new(self, Unread::Stored, true);
         journal::put(&mut derived, journal, entries)?;
-        self.write_arrived(derived.take_batch(), Durability::Derived)
+        self.write_ingested(derived.take_batch(), Durability::Derived)
     }
 
     /// Adds entries to the replay-protection set.
-    pub(crate) fn put_recent(&self, entries: &[Remembered]) -> Result<(), StoreError> {
+    pub(crate) fn put_replay_keys(&self, entries: &[Remembered]) -> Result<(), StoreError> {
         let family = self.0.database.family(Family::Recent)?;
         let mut batch = WriteBatch::default();
         for entry in entries {
             batch.put_cf(family, schema::recent_key(entry), []);
         }
-        self.write_arrived(batch, Durability::Derived)
+        self.write_ingested(batch, Durability::Derived)
     }
 
     /// Marks the loaded state as that of `executed`, so that normal execution can resume from there.
-    pub(crate) fn begin_at(&self, executed: Executed, lattice: &LatticeHash) -> Result<(), StoreError> {
+    pub(crate) fn set_executed(&self, executed: Executed, lattice: &LatticeHash) -> Result<(), StoreError> {
         let database = &self.0.database;
         let frontier = self.frontier_to(executed.height)?;
         let known = self.view()?.results(executed.height)?;
@@ -201,7 +205,7 @@ impl Store {
 
     /// Copies the Raft state (vote, start counter, recovery target, last signed block and peer watermarks) from the
     /// store that this one replaces, and marks the tip as committed.
-    pub(crate) fn take_promises(&self, of: &Self) -> Result<(), StoreError> {
+    pub(crate) fn copy_raft_state(&self, of: &Self) -> Result<(), StoreError> {
         let database = &self.0.database;
         let family = database.family(Family::Meta)?;
         let mut batch = WriteBatch::default();
@@ -221,10 +225,10 @@ impl Store {
             }
         }
         batch.put_cf(family, meta::COMMIT, height_key(self.tip().height));
-        self.write_arrived(batch, Durability::Synced)
+        self.write_ingested(batch, Durability::Synced)
     }
 
-    fn write_arrived(&self, batch: WriteBatch, durability: Durability) -> Result<(), StoreError> {
+    fn write_ingested(&self, batch: WriteBatch, durability: Durability) -> Result<(), StoreError> {
         self.check_writable()?;
         let written = self.0.database.write(batch, durability);
         written.map_err(|error| self.poison(error))
@@ -232,7 +236,7 @@ impl Store {
 }
 
 /// The keys that an applied transaction writes, each with its last put or delete.
-fn written(transaction: &SignedTransaction) -> BTreeMap<StateKey, HistoryRecord> {
+fn written_keys(transaction: &SignedTransaction) -> BTreeMap<StateKey, HistoryRecord> {
     let mut written = BTreeMap::new();
     for (operation, index) in transaction.body().operations.iter().zip(0_u32..) {
         let (namespace, key, deleted) = match operation {

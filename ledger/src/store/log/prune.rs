@@ -26,7 +26,7 @@ pub(crate) struct Offered<'s> {
 
 impl Drop for Offered<'_> {
     fn drop(&mut self) {
-        let mut offered = self.store.offered();
+        let mut offered = self.store.snapshot_pins();
         if let Some(at) = offered.iter().position(|height| *height == self.height) {
             offered.swap_remove(at);
         }
@@ -35,8 +35,8 @@ impl Drop for Offered<'_> {
 
 impl Store {
     /// Protects the blocks needed by a snapshot at `height` until the guard is dropped.
-    pub(crate) fn offer(&self, height: Height) -> Offered<'_> {
-        self.offered().push(height);
+    pub(crate) fn pin_snapshot(&self, height: Height) -> Offered<'_> {
+        self.snapshot_pins().push(height);
         Offered { store: self, height }
     }
 
@@ -55,10 +55,10 @@ impl Store {
     fn first_needed(&self, height: Height) -> Result<Height, StoreError> {
         let image = self.last_change(height)?;
         let boundary = replay_boundary(self.time_at(image)?);
-        let first = self.first_since(TimeMs(boundary.get().saturating_sub(self.longest_memory()?)))?;
+        let first = self.first_since(TimeMs(boundary.get().saturating_sub(self.replay_window_ms()?)))?;
         // Results are verified in ranges between heights that headers commit to, so keep the whole range containing
         // `first`.
-        let header = self.header(first)?.ok_or_else(|| log::missing(first))?;
+        let header = self.header(first)?.ok_or_else(|| log::missing_header(first))?;
         Ok(image.min(first).min(header.executed.height.next()))
     }
 
@@ -70,9 +70,9 @@ impl Store {
         let executed = self.view()?.height();
         // Make the executed height durable, so that a crash cannot require pruned blocks to be executed again.
         self.flush()?;
-        let oldest = self.offered().iter().copied().min();
+        let oldest = self.snapshot_pins().iter().copied().min();
         let needed = self.first_needed(oldest.unwrap_or(executed).min(executed))?;
-        let below = below.min(needed).min(self.proven()?);
+        let below = below.min(needed).min(self.first_uncertified()?);
         let from = self.pruned();
         if below <= from {
             return Ok(from);
@@ -87,7 +87,7 @@ impl Store {
         while let Some(height) = at.filter(|height| *height >= from) {
             let in_force = self.header(height)?.map_or(Height::ZERO, |header| header.membership);
             if in_force >= from {
-                let block = self.block(in_force)?.ok_or_else(|| log::missing(in_force))?;
+                let block = self.block(in_force)?.ok_or_else(|| log::missing_header(in_force))?;
                 batch.put_cf(bodies, height_key(in_force), block.body_bytes());
             }
             at = in_force.previous();
@@ -104,7 +104,7 @@ impl Store {
 
     /// The first height that no certificate covers. Such blocks keep their bodies, because only the votes in them prove
     /// that their leader was elected. Returns `Height::MAX` in a network without certificates.
-    fn proven(&self) -> Result<Height, StoreError> {
+    fn first_uncertified(&self) -> Result<Height, StoreError> {
         let in_force = self
             .header(self.tip().height)?
             .map_or(Height::ZERO, |tip| tip.membership);
@@ -135,6 +135,6 @@ impl Store {
     }
 
     fn time_at(&self, height: Height) -> Result<TimeMs, StoreError> {
-        Ok(self.header(height)?.ok_or_else(|| log::missing(height))?.time)
+        Ok(self.header(height)?.ok_or_else(|| log::missing_header(height))?.time)
     }
 }

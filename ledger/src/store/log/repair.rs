@@ -12,7 +12,7 @@ use quipu_crypto::id::{BlockId, Height};
 use rocksdb::WriteBatch;
 
 use crate::block::Block;
-use crate::store::db::{Database, Durability, bulk_read, failed};
+use crate::store::db::{Database, Durability, bulk_read, read_error};
 use crate::store::error::{BlockDamage, StoreError};
 use crate::store::schema::{Family, decode_height_key, height_key};
 use crate::store::{Store, decoded, log};
@@ -31,16 +31,16 @@ pub(crate) fn read_end(database: &Database, executed: Height) -> Result<End, Sto
     headers.seek_to_last();
     let last = match (headers.item(), headers.status()) {
         (Some((key, _)), _) => Some(decoded(Family::Headers, key, decode_height_key(key))?),
-        (None, Err(error)) => match failed(Family::Headers, error) {
-            error if error.may_pass() => return Err(error),
+        (None, Err(error)) => match read_error(Family::Headers, error) {
+            error if error.is_transient() => return Err(error),
             _ => None,
         },
-        (None, Ok(())) => return Err(log::missing(Height::ZERO)),
+        (None, Ok(())) => return Err(log::missing_header(Height::ZERO)),
     };
     if let Some(last) = last {
         match log::read_id(database, last) {
             Ok(tip) => return Ok(End { tip, damaged: false }),
-            Err(error) if last <= executed || error.may_pass() => return Err(error),
+            Err(error) if last <= executed || error.is_transient() => return Err(error),
             Err(_) => {}
         }
     }
@@ -48,14 +48,14 @@ pub(crate) fn read_end(database: &Database, executed: Height) -> Result<End, Sto
     loop {
         match log::read_id(database, tip.height.next()) {
             Ok(next) => tip = next,
-            Err(error) if error.may_pass() => return Err(error),
+            Err(error) if error.is_transient() => return Err(error),
             Err(_) => return Ok(End { tip, damaged: true }),
         }
     }
 }
 
 /// Deletes all headers and bodies above `tip`.
-pub(crate) fn cut_damaged(database: &Database, tip: BlockId) -> Result<(), StoreError> {
+pub(crate) fn truncate_corrupt_tail(database: &Database, tip: BlockId) -> Result<(), StoreError> {
     let mut batch = WriteBatch::default();
     let first = height_key(tip.height.next());
     for family in [Family::Headers, Family::Bodies] {
@@ -89,12 +89,12 @@ impl Store {
         let tip = self.tip();
         let mut at = height;
         while at <= tip.height {
-            match self.expected(at) {
-                Some(hash) if self.is_sound(at, hash) => {
+            match self.expected_hash(at) {
+                Some(hash) if self.is_intact(at, hash) => {
                     // This block is intact, so check whether its predecessor is the one that it links to.
                     let below = at.previous().filter(|_| at == height)?;
                     let named = self.header(at).ok().flatten()?.previous;
-                    return (!self.is_sound(below, named)).then_some((below, named));
+                    return (!self.is_intact(below, named)).then_some((below, named));
                 }
                 Some(hash) => return Some((at, hash)),
                 None => at = at.next(),
@@ -104,7 +104,7 @@ impl Store {
     }
 
     /// The hash that the block at `height` must have, if the tip or a readable header gives it.
-    fn expected(&self, height: Height) -> Option<Hash> {
+    fn expected_hash(&self, height: Height) -> Option<Hash> {
         let tip = self.tip();
         if height >= tip.height {
             return (height == tip.height).then_some(tip.hash);
@@ -117,7 +117,7 @@ impl Store {
 
     /// Whether the block at `height` is readable and has this hash. For a pruned or unfetched block, only the header
     /// counts.
-    fn is_sound(&self, height: Height, hash: Hash) -> bool {
+    fn is_intact(&self, height: Height, hash: Hash) -> bool {
         match self.read_block(height) {
             Ok(Some(block)) => block.hash() == hash,
             Err(StoreError::NotHere { .. }) => matches!(self.block_id(height), Ok(Some(id)) if id.hash == hash),
@@ -134,7 +134,7 @@ impl Store {
         named: &mut Named,
     ) -> Result<(), StoreError> {
         let id = block.id();
-        let expected = named.get(&id.height).copied().or_else(|| self.expected(id.height));
+        let expected = named.get(&id.height).copied().or_else(|| self.expected_hash(id.height));
         // Headers 0 and 1 can be corrupt together, as they may share an SST block. The network id is a hash of the
         // whole genesis, so it identifies block 0.
         let is_genesis = id.height == Height::ZERO && expected.is_none() && block.header().network == self.network();
@@ -151,7 +151,7 @@ impl Store {
 
 /// Attributes a read error to a block if a new copy of the block could help. It cannot if the process lacks file
 /// descriptors, memory or permissions.
-pub(crate) fn unreadable(height: Height, error: StoreError) -> StoreError {
+pub(crate) fn block_read_error(height: Height, error: StoreError) -> StoreError {
     match error {
         error if error.is_environmental() && !error.is_device_error() => error,
         StoreError::Database(text) => StoreError::DamagedBlock {

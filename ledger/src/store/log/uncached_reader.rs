@@ -11,7 +11,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
 use super::check_header;
-use super::repair::unreadable;
+use super::repair::block_read_error;
 use crate::block::Block;
 use crate::store::Store;
 use crate::store::db::options::StoreOptions;
@@ -20,7 +20,7 @@ use crate::store::error::{OpenError, StoreError, is_missing_file};
 use crate::store::schema::{Family, height_key};
 
 /// The size of the block cache, in bytes. It is small because each block is read once.
-const CACHE: usize = 1024 * 1024;
+const CACHE_BYTES: usize = 1024 * 1024;
 /// Blocks are read in order, so few tables need to be open.
 const OPEN_FILES: i32 = 32;
 /// How often the tables are opened again for one read, while compaction keeps removing them.
@@ -60,8 +60,11 @@ impl Tables {
     ///
     /// # Errors
     /// [`StoreError::DamagedBlock`] if the stored block is corrupt or unreadable.
-    pub fn look(&self, height: Height, hash: Hash) -> Result<OnDisk, StoreError> {
-        let read = |family| self.get(family, height).map_err(|error| unreadable(height, error));
+    pub fn check_block(&self, height: Height, hash: Hash) -> Result<OnDisk, StoreError> {
+        let read = |family| {
+            self.get(family, height)
+                .map_err(|error| block_read_error(height, error))
+        };
         let Some(header) = read(Family::Headers)? else {
             return Ok(OnDisk::NotYet);
         };
@@ -95,7 +98,7 @@ impl Tables {
 
 fn open(dir: &Path, scratch: &Path) -> Result<Database, OpenError> {
     let settings = StoreOptions {
-        block_cache: CACHE,
+        block_cache: CACHE_BYTES,
         max_open_files: OPEN_FILES,
         ..StoreOptions::default()
     };

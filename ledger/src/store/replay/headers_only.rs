@@ -15,12 +15,12 @@ impl Store {
     ///
     /// # Errors
     /// Any error poisons the store.
-    pub(crate) fn append_bare(&self, blocks: &[Block]) -> Result<(), StoreError> {
+    pub(crate) fn append_without_bodies(&self, blocks: &[Block]) -> Result<(), StoreError> {
         self.check_writable()?;
-        self.write_bare(blocks).map_err(|error| self.poison(error))
+        self.write_without_bodies(blocks).map_err(|error| self.poison(error))
     }
 
-    fn write_bare(&self, blocks: &[Block]) -> Result<(), StoreError> {
+    fn write_without_bodies(&self, blocks: &[Block]) -> Result<(), StoreError> {
         let database = &self.0.database;
         let mut batch = WriteBatch::default();
         let mut tip = self.tip();

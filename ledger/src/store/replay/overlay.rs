@@ -18,11 +18,11 @@ use crate::store::error::StoreError;
 use crate::store::schema::{Family, meta};
 
 /// The size at which the overlay is flushed, in bytes, including per-record overhead.
-const ROOM: usize = 512 * 1024 * 1024;
+const CAPACITY_BYTES: usize = 512 * 1024 * 1024;
 /// The estimated memory overhead of a record, in bytes.
-const EACH: usize = 80;
+const RECORD_OVERHEAD_BYTES: usize = 80;
 /// The size of a write batch during a flush, in bytes.
-const PIECE: usize = 4 * 1024 * 1024;
+const FLUSH_BATCH_BYTES: usize = 4 * 1024 * 1024;
 
 /// A record's value, or `None` for a tombstone.
 type Value = Option<Box<[u8]>>;
@@ -33,27 +33,27 @@ pub(crate) struct Near {
     families: BTreeMap<Family, Waiting>,
     bytes: usize,
     /// Half-open key ranges to delete from the database at the next flush. Nothing is written to them again.
-    forgotten: Vec<(Family, [Box<[u8]>; 2])>,
+    deleted_ranges: Vec<(Family, [Box<[u8]>; 2])>,
     /// Whether the database holds any derived records.
-    beneath: bool,
+    database_has_records: bool,
 }
 
 impl Near {
     /// Creates an empty overlay. `beneath` says whether the database already holds derived records.
     pub(crate) fn new(beneath: bool) -> Self {
         Self {
-            beneath,
+            database_has_records: beneath,
             ..Self::default()
         }
     }
 
     /// Whether the overlay holds all derived records, because the database has none.
-    pub(crate) fn is_all(&self) -> bool {
-        !self.beneath
+    pub(crate) fn is_complete(&self) -> bool {
+        !self.database_has_records
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes >= ROOM
+        self.bytes >= CAPACITY_BYTES
     }
 
     /// Writes records. A value of `None` deletes the key.
@@ -62,10 +62,13 @@ impl Near {
         family: Family,
         records: impl IntoIterator<Item = (K, Option<V>)>,
     ) {
-        let waiting = self.families.entry(family).or_insert_with(|| Waiting::of(family));
+        let waiting = self
+            .families
+            .entry(family)
+            .or_insert_with(|| Waiting::for_family(family));
         for (key, value) in records {
             let (key, value) = (key.as_ref(), value.as_ref().map(|value| Box::from(value.as_ref())));
-            let before = if value.is_some() || self.beneath {
+            let before = if value.is_some() || self.database_has_records {
                 self.bytes = self.bytes.saturating_add(size(key, &value));
                 waiting.insert(key, value)
             } else {
@@ -77,12 +80,12 @@ impl Near {
     }
 
     /// Deletes the keys in `from..to`. The caller must not read or write that range again.
-    pub(crate) fn remove(&mut self, family: Family, from: &[u8], to: &[u8]) {
-        if self.beneath {
-            self.forgotten.push((family, [from.into(), to.into()]));
+    pub(crate) fn delete_range(&mut self, family: Family, from: &[u8], to: &[u8]) {
+        if self.database_has_records {
+            self.deleted_ranges.push((family, [from.into(), to.into()]));
         }
         if let Some(waiting) = self.families.get_mut(&family) {
-            let gone = waiting.take(from, to);
+            let gone = waiting.take_range(from, to);
             let gone = gone.iter().map(|(key, value)| size(key.borrow(), value));
             self.bytes = self.bytes.saturating_sub(gone.sum());
         }
@@ -92,17 +95,17 @@ impl Near {
     pub(crate) fn get(&self, family: Family, key: &[u8]) -> Option<Option<&[u8]>> {
         match self.families.get(&family).and_then(|waiting| waiting.get(key)) {
             Some(value) => Some(value.as_deref()),
-            None => (!self.beneath).then_some(None),
+            None => (!self.database_has_records).then_some(None),
         }
     }
 
     /// The overlay's last live record below `key`. Always `None` for a column family that is kept in a hash map.
-    pub(crate) fn below(&self, family: Family, key: &[u8]) -> Option<(&[u8], &[u8])> {
-        self.families.get(&family)?.below(key)
+    pub(crate) fn predecessor(&self, family: Family, key: &[u8]) -> Option<(&[u8], &[u8])> {
+        self.families.get(&family)?.predecessor(key)
     }
 
     /// Whether the overlay has a value or tombstone for `key`, which makes the database's record stale.
-    pub(crate) fn hides(&self, family: Family, key: &[u8]) -> bool {
+    pub(crate) fn shadows(&self, family: Family, key: &[u8]) -> bool {
         let waiting = self.families.get(&family);
         waiting.is_some_and(|waiting| waiting.get(key).is_some())
     }
@@ -111,18 +114,18 @@ impl Near {
     pub(crate) fn records(&self, family: Family) -> Option<impl Iterator<Item = (&[u8], &[u8])>> {
         let waiting = self.families.get(&family).into_iter().flat_map(Waiting::sorted);
         let records = waiting.filter_map(|(key, value)| Some((key, value.as_deref()?)));
-        (!self.beneath).then_some(records)
+        (!self.database_has_records).then_some(records)
     }
 
     /// Writes all records to the database and empties the overlay.
-    pub(crate) fn settle(&mut self, database: &Database) -> Result<(), StoreError> {
+    pub(crate) fn flush(&mut self, database: &Database) -> Result<(), StoreError> {
         // Every block writes to `meta`, so without such records the overlay is empty.
         let Some(progress) = self.families.remove(&Family::Meta) else {
             return Ok(());
         };
         let mut batch = WriteBatch::default();
         batch.delete_cf(database.family(Family::Meta)?, meta::LATTICE);
-        for (family, [from, to]) in std::mem::take(&mut self.forgotten) {
+        for (family, [from, to]) in std::mem::take(&mut self.deleted_ranges) {
             batch.delete_range_cf(database.family(family)?, from, to);
         }
         let families = std::mem::take(&mut self.families);
@@ -133,12 +136,12 @@ impl Near {
                     Some(value) => batch.put_cf(handle, key, value),
                     None => batch.delete_cf(handle, key),
                 }
-                if family != Family::Meta && batch.size_in_bytes() >= PIECE {
+                if family != Family::Meta && batch.size_in_bytes() >= FLUSH_BATCH_BYTES {
                     database.write(std::mem::take(&mut batch), Durability::Derived)?;
                 }
             }
         }
-        (self.bytes, self.beneath) = (0, true);
+        (self.bytes, self.database_has_records) = (0, true);
         database.write(batch, Durability::Derived)
     }
 }
@@ -146,7 +149,7 @@ impl Near {
 /// The approximate memory used by a record, in bytes.
 fn size(key: &[u8], value: &Value) -> usize {
     let value = value.as_ref().map_or(0, |value| value.len());
-    key.len().saturating_add(value).saturating_add(EACH)
+    key.len().saturating_add(value).saturating_add(RECORD_OVERHEAD_BYTES)
 }
 
 #[cfg(test)]

@@ -15,10 +15,10 @@ use crate::store::read_meta;
 use crate::store::schema::Family;
 
 /// The key in `meta` of the [`ResumeState`]. Only a verifier's replay store has it.
-pub(crate) const LEFT: &[u8] = b"left";
+pub(crate) const RESUME_STATE_KEY: &[u8] = b"left";
 
 /// The column families with write-only records.
-const UNREAD: [Family; 3] = [Family::History, Family::Transactions, Family::Journal];
+const WRITE_ONLY_FAMILIES: [Family; 3] = [Family::History, Family::Transactions, Family::Journal];
 
 /// What the executor does with write-only records.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(crate) enum Unread {
     /// Write them to the database.
     Stored,
     /// Add them to checksums, and discard them.
-    Counted(Counts),
+    Checksummed(Counts),
     /// Discard them, because there is nothing to compare them with.
     Dropped,
 }
@@ -36,7 +36,7 @@ pub(crate) enum Unread {
 pub(crate) struct Counts {
     key: TallyKey,
     /// In the order of [`WRITE_ONLY_FAMILIES`].
-    tallies: [Tally; UNREAD.len()],
+    tallies: [Tally; WRITE_ONLY_FAMILIES.len()],
     #[serde(skip)]
     record: Vec<u8>,
 }
@@ -54,13 +54,13 @@ impl Counts {
     pub(crate) fn new(key: TallyKey) -> Self {
         Self {
             key,
-            tallies: <[Tally; UNREAD.len()]>::default(),
+            tallies: <[Tally; WRITE_ONLY_FAMILIES.len()]>::default(),
             record: Vec::new(),
         }
     }
 
     /// Creates empty checksums under the same key, so that they can be compared with these.
-    pub(crate) fn anew(&self) -> Self {
+    pub(crate) fn empty_with_same_key(&self) -> Self {
         Self::new(self.key)
     }
 
@@ -72,25 +72,25 @@ impl Counts {
         self.record.extend_from_slice(&length.to_le_bytes());
         self.record.extend_from_slice(key);
         self.record.extend_from_slice(value);
-        let at = UNREAD.iter().position(|unread| *unread == family);
+        let at = WRITE_ONLY_FAMILIES.iter().position(|unread| *unread == family);
         if let Some(tally) = at.and_then(|at| self.tallies.get_mut(at)) {
             tally.add(&self.key, &self.record);
         }
     }
 
     /// The checksum of `family`, or `None` if it is not write-only.
-    pub(crate) fn of(&self, family: Family) -> Option<Tally> {
-        let at = UNREAD.iter().position(|unread| *unread == family)?;
+    pub(crate) fn checksum(&self, family: Family) -> Option<Tally> {
+        let at = WRITE_ONLY_FAMILIES.iter().position(|unread| *unread == family)?;
         self.tallies.get(at).copied()
     }
 }
 
 impl Unread {
     /// The state needed to resume from here, or `None` if the records themselves are stored.
-    pub(crate) fn left(&self, open: Option<&Frontier>) -> Option<Left> {
+    pub(crate) fn resume_state(&self, open: Option<&Frontier>) -> Option<Left> {
         let counts = match self {
             Self::Stored => return None,
-            Self::Counted(counts) => Some(counts.clone()),
+            Self::Checksummed(counts) => Some(counts.clone()),
             Self::Dropped => None,
         };
         let open = open.cloned().unwrap_or_default();
@@ -103,11 +103,11 @@ impl Left {
     pub(crate) fn read(database: &Database) -> Result<Option<Self>, StoreError> {
         // The frontier's two numbers and its hashes, the key, and the checksums.
         const CAP: usize = 32 + MAX_PATH * 32 + 128;
-        read_meta(database, LEFT, |bytes| codec::decode(bytes, CAP))
+        read_meta(database, RESUME_STATE_KEY, |bytes| codec::decode(bytes, CAP))
     }
 
     /// The policy with which to continue.
-    pub(crate) fn unread(self) -> Unread {
-        self.counts.map_or(Unread::Dropped, Unread::Counted)
+    pub(crate) fn into_policy(self) -> Unread {
+        self.counts.map_or(Unread::Dropped, Unread::Checksummed)
     }
 }

@@ -22,16 +22,16 @@ pub(crate) struct Derived {
     /// The writes of the current block.
     batch: WriteBatch,
     /// The verifier's in-memory overlay. A node has none, because other threads read its store.
-    near: Option<Near>,
+    overlay: Option<Near>,
     readers: Readers,
-    pub(crate) unread: Unread,
+    pub(crate) write_only: Unread,
 }
 
 /// Reads derived records, from the overlay if there is one, and otherwise from the database.
 #[derive(Clone, Copy)]
 pub(crate) struct Known<'d> {
     pub(crate) database: &'d Database,
-    pub(crate) near: Option<&'d Near>,
+    pub(crate) overlay: Option<&'d Near>,
     pub(crate) readers: &'d Readers,
 }
 
@@ -42,16 +42,16 @@ impl Derived {
         Self {
             store: store.clone(),
             batch: WriteBatch::default(),
-            near: verifies.then(|| Near::new(beneath)),
+            overlay: verifies.then(|| Near::new(beneath)),
             readers: Readers::default(),
-            unread,
+            write_only: unread,
         }
     }
 
-    pub(crate) fn known(&self) -> Known<'_> {
+    pub(crate) fn reader(&self) -> Known<'_> {
         Known {
             database: &self.store.0.database,
-            near: self.near.as_ref(),
+            overlay: self.overlay.as_ref(),
             readers: &self.readers,
         }
     }
@@ -62,7 +62,7 @@ impl Derived {
         family: Family,
         records: impl IntoIterator<Item = (K, Option<V>)>,
     ) -> Result<(), StoreError> {
-        if let Some(near) = &mut self.near {
+        if let Some(near) = &mut self.overlay {
             near.put(family, records);
             return Ok(());
         }
@@ -77,14 +77,14 @@ impl Derived {
     }
 
     /// Stores, checksums or drops records that execution never reads back, according to the policy.
-    pub(crate) fn put_unread<K: AsRef<[u8]>, V: AsRef<[u8]>>(
+    pub(crate) fn put_write_only<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &mut self,
         family: Family,
         records: impl IntoIterator<Item = (K, V)>,
     ) -> Result<(), StoreError> {
-        match &mut self.unread {
+        match &mut self.write_only {
             Unread::Stored => self.put(family, records.into_iter().map(|(key, value)| (key, Some(value)))),
-            Unread::Counted(counts) => {
+            Unread::Checksummed(counts) => {
                 let records = records.into_iter();
                 records.for_each(|(key, value)| counts.add(family, key.as_ref(), value.as_ref()));
                 Ok(())
@@ -94,9 +94,9 @@ impl Derived {
     }
 
     /// Deletes the keys in `from..to`.
-    pub(crate) fn remove(&mut self, family: Family, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
-        match &mut self.near {
-            Some(near) => near.remove(family, from, to),
+    pub(crate) fn delete_range(&mut self, family: Family, from: &[u8], to: &[u8]) -> Result<(), StoreError> {
+        match &mut self.overlay {
+            Some(near) => near.delete_range(family, from, to),
             None => self
                 .batch
                 .delete_range_cf(self.store.0.database.family(family)?, from, to),
@@ -110,13 +110,13 @@ impl Derived {
     }
 
     /// Finishes a block: writes its batch atomically or, with an overlay, flushes the overlay if it is full.
-    pub(crate) fn write(&mut self, executed: Height) -> Result<(), StoreError> {
-        if self.near.is_none() {
+    pub(crate) fn finish_block(&mut self, executed: Height) -> Result<(), StoreError> {
+        if self.overlay.is_none() {
             let batch = self.take_batch();
             return self.store.write_derived(batch, executed);
         }
-        if self.near.as_ref().is_some_and(Near::is_full) {
-            self.settle()?;
+        if self.overlay.as_ref().is_some_and(Near::is_full) {
+            self.flush_overlay()?;
         }
         self.store.position().executed = executed;
         Ok(())
@@ -124,18 +124,18 @@ impl Derived {
 
     /// Flushes the overlay if records are split between it and the database, so that [`DerivedReader::records`] sees
     /// all.
-    pub(crate) fn gather(&mut self) -> Result<(), StoreError> {
-        match &self.near {
-            Some(near) if !near.is_all() => self.settle(),
+    pub(crate) fn prepare_scan(&mut self) -> Result<(), StoreError> {
+        match &self.overlay {
+            Some(near) if !near.is_complete() => self.flush_overlay(),
             _ => Ok(()),
         }
     }
 
     /// Writes the overlay, if there is one, to the database.
-    pub(crate) fn settle(&mut self) -> Result<(), StoreError> {
-        let Some(near) = &mut self.near else { return Ok(()) };
+    pub(crate) fn flush_overlay(&mut self) -> Result<(), StoreError> {
+        let Some(near) = &mut self.overlay else { return Ok(()) };
         self.store.check_writable()?;
-        let settled = near.settle(&self.store.0.database);
+        let settled = near.flush(&self.store.0.database);
         settled.map_err(|error| self.store.poison(error))
     }
 }
@@ -149,7 +149,7 @@ impl<'d> Known<'d> {
     /// All records of a column family. If they are split between overlay and database, only the database's are
     /// returned.
     pub(crate) fn records(self, family: Family) -> Result<Records<'d>, StoreError> {
-        if let Some(records) = self.near.and_then(|near| near.records(family)) {
+        if let Some(records) = self.overlay.and_then(|near| near.records(family)) {
             return Ok(Box::new(records.map(|(key, value)| Ok((key.into(), value.into())))));
         }
         Ok(Box::new(RawRecords::new(
@@ -165,7 +165,7 @@ impl<'d> Known<'d> {
         keys: &[K],
         read: impl Fn(&K, Option<&[u8]>) -> Result<T, StoreError> + Sync,
     ) -> Result<Vec<T>, StoreError> {
-        let Some(near) = self.near else {
+        let Some(near) = self.overlay else {
             return self
                 .readers
                 .read(keys, |run| self.database.get_many(family, run, &read));
@@ -178,7 +178,7 @@ impl<'d> Known<'d> {
     }
 
     pub(crate) fn contains(&self, family: Family, key: &[u8]) -> Result<bool, StoreError> {
-        match self.near.and_then(|near| near.get(family, key)) {
+        match self.overlay.and_then(|near| near.get(family, key)) {
             Some(value) => Ok(value.is_some()),
             None => self.database.contains(family, key),
         }

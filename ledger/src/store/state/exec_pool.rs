@@ -9,7 +9,7 @@ use crate::execute::Crew;
 use crate::store::error::StoreError;
 
 /// The minimum number of keys for parallel execution. Waking the threads takes about 0.1 ms, and a key 1 to 5 us.
-const WORTH: usize = 256;
+const MIN_PARALLEL_KEYS: usize = 256;
 
 /// The threads that execute a block's transactions in parallel.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl Workers {
 impl Crew for Workers {
     /// Blocks with many operations on the same keys run faster sequentially, as locks would serialise them anyway.
     fn worth(&self, keys: usize, operations: usize) -> bool {
-        self.0.is_some() && keys >= WORTH && keys.saturating_mul(2) >= operations
+        self.0.is_some() && keys >= MIN_PARALLEL_KEYS && keys.saturating_mul(2) >= operations
     }
 
     /// Runs `lead` on a pool thread. That thread takes back any shared job that has not started when it is done, so it

@@ -25,9 +25,9 @@ use crate::operation::Version;
 use crate::result::TransactionResult;
 use crate::store::db::Durability;
 use crate::store::error::{BlockDamage, RecordDamage, StoreError};
-use crate::store::replay::write_only::{Counts, LEFT, Left, Unread};
+use crate::store::replay::write_only::{Counts, Left, RESUME_STATE_KEY, Unread};
 use crate::store::schema::{Family, HistoryRecord, ResultsRecord, height_key, meta};
-use crate::store::{Store, damaged, log, read_executed, read_meta, required, schema};
+use crate::store::{Store, corrupt_record, log, read_executed, read_meta, required, schema};
 
 /// Executes blocks in order and stores the results. A store has at most one executor at a time.
 pub struct Executor {
@@ -68,12 +68,12 @@ impl Executor {
     /// # Errors
     /// Like [`Self::open`].
     pub fn open_with(store: &Store, workers: Workers) -> Result<Self, StoreError> {
-        Self::open_to(store, workers, Unread::Stored)
+        Self::open_with_policy(store, workers, Unread::Stored)
     }
 
     /// Like [`Self::open_with`], with a policy for write-only records. A store that has executed before keeps its
     /// original policy, and `unread` is ignored.
-    pub(crate) fn open_to(store: &Store, workers: Workers, unread: Unread) -> Result<Self, StoreError> {
+    pub(crate) fn open_with_policy(store: &Store, workers: Workers, unread: Unread) -> Result<Self, StoreError> {
         store.claim_executor()?;
         Self::resume(store, workers, unread).inspect_err(|_| store.release_executor())
     }
@@ -81,14 +81,14 @@ impl Executor {
     fn resume(store: &Store, workers: Workers, unread: Unread) -> Result<Self, StoreError> {
         let database = &store.0.database;
         let Some(executed) = read_executed(database)? else {
-            return Self::begin(store, workers, unread);
+            return Self::execute_genesis(store, workers, unread);
         };
         let left = Left::read(database)?;
         let lattice = read_meta(database, meta::LATTICE, decode_lattice)?;
         let lattice = required(lattice, Family::Meta, meta::LATTICE)?;
         let frontier = read_meta(database, meta::FRONTIER, schema::decode_frontier)?;
         let frontier = required(frontier, Family::Meta, meta::FRONTIER)?;
-        let beyond = |key: &[u8]| damaged(Family::Meta, key, RecordDamage::Dangling);
+        let beyond = |key: &[u8]| corrupt_record(Family::Meta, key, RecordDamage::Dangling);
         if executed.height > store.tip().height {
             return Err(beyond(meta::EXECUTED));
         }
@@ -98,20 +98,20 @@ impl Executor {
         if frontier.count() != executed.height.next().get() {
             return Err(beyond(meta::FRONTIER));
         }
-        let header = read(store, executed.height, Store::header)?;
-        let last = read(store, executed.height, Store::block_id)?;
-        let membership = membership_of(&read(store, header.membership, Store::block)?)?;
+        let header = read_required(store, executed.height, Store::header)?;
+        let last = read_required(store, executed.height, Store::block_id)?;
+        let membership = membership_of(&read_required(store, header.membership, Store::block)?)?;
         let journal = membership
             .parameters
             .state_proofs
             .then(|| journal::open(database, left.as_ref()))
             .transpose()?;
-        if executed.state_root != root_of(journal.as_ref(), executed.height) {
+        if executed.state_root != state_root_at(journal.as_ref(), executed.height) {
             return Err(beyond(meta::EXECUTED));
         }
         Ok(Self {
             store: store.clone(),
-            derived: Derived::new(store, left.map_or(Unread::Stored, Left::unread), true),
+            derived: Derived::new(store, left.map_or(Unread::Stored, Left::into_policy), true),
             workers,
             progress: Progress { executed, lattice },
             frontier,
@@ -123,14 +123,14 @@ impl Executor {
     }
 
     /// Executes block 0, which changes no state.
-    fn begin(store: &Store, workers: Workers, unread: Unread) -> Result<Self, StoreError> {
-        let block = read(store, Height::ZERO, Store::block)?;
+    fn execute_genesis(store: &Store, workers: Workers, unread: Unread) -> Result<Self, StoreError> {
+        let block = read_required(store, Height::ZERO, Store::block)?;
         let mut frontier = Frontier::new();
-        log::push(&mut frontier, &block.hash());
+        log::push_chain_leaf(&mut frontier, &block.hash());
         let membership = membership_of(&block)?;
         let mut derived = Derived::new(store, unread, false);
         let kept = membership.parameters.state_proofs;
-        let journal = kept.then(|| journal::begin(&mut derived)).transpose()?;
+        let journal = kept.then(|| journal::create(&mut derived)).transpose()?;
         let mut executor = Self {
             store: store.clone(),
             derived,
@@ -144,7 +144,7 @@ impl Executor {
         };
         let (derived, journal) = (&mut executor.derived, executor.journal.as_ref());
         put_progress(derived, &executor.progress, (&executor.frontier, journal), &[])?;
-        executor.derived.write(Height::ZERO)?;
+        executor.derived.finish_block(Height::ZERO)?;
         Ok(executor)
     }
 
@@ -167,29 +167,29 @@ impl Executor {
     }
 
     /// The policy for records that execution never reads back.
-    pub(crate) const fn unread(&self) -> &Unread {
-        &self.derived.unread
+    pub(crate) const fn write_only_policy(&self) -> &Unread {
+        &self.derived.write_only
     }
 
     /// Returns a reader of the derived records, and the checksums of the write-only records if those are checksummed.
     ///
     /// # Errors
     /// If flushing the overlay fails, which poisons the store.
-    pub(crate) fn known(&mut self) -> Result<(Known<'_>, Option<&Counts>), StoreError> {
-        self.derived.gather()?;
-        let counts = match &self.derived.unread {
-            Unread::Counted(counts) => Some(counts),
+    pub(crate) fn derived_records(&mut self) -> Result<(Known<'_>, Option<&Counts>), StoreError> {
+        self.derived.prepare_scan()?;
+        let counts = match &self.derived.write_only {
+            Unread::Checksummed(counts) => Some(counts),
             Unread::Stored | Unread::Dropped => None,
         };
-        Ok((self.derived.known(), counts))
+        Ok((self.derived.reader(), counts))
     }
 
     /// Writes the verifier's overlay, if there is one, to the database.
     ///
     /// # Errors
     /// If the write fails, which poisons the store.
-    pub(crate) fn settle(&mut self) -> Result<(), StoreError> {
-        self.derived.settle()
+    pub(crate) fn flush_overlay(&mut self) -> Result<(), StoreError> {
+        self.derived.flush_overlay()
     }
 
     /// Executes the next block, which must be committed and in the log.
@@ -207,26 +207,26 @@ impl Executor {
         if block.header().kind == Kind::Membership {
             self.membership = membership_of(block)?;
         }
-        let before = Before::new(self.derived.known(), self.journal.is_some());
-        let effects = execute::execute_by(&self.workers, &before, block, &self.membership)?;
-        let places = before.into_places();
+        let before = Before::new(self.derived.reader(), self.journal.is_some());
+        let effects = execute::execute_with(&self.workers, &before, block, &self.membership)?;
+        let places = before.into_journal_entries();
         let mut frontier = self.frontier.clone();
-        log::push(&mut frontier, &id.hash);
+        log::push_chain_leaf(&mut frontier, &id.hash);
 
-        let deriving = self.store.deriving();
+        let deriving = self.store.lock_derived_writes();
         put_effects(&mut self.derived, id.height, &effects)?;
-        self.store.position().remembers_after = Some(block.header().time);
+        self.store.position().replay_set_complete_after = Some(block.header().time);
         tx_index::put(&mut self.derived, block, &effects, self.time)?;
         if let Some(journal) = &mut self.journal {
             journal::advance(&mut self.derived, journal, id.height, &effects.changes, places)?;
         }
-        let root = root_of(self.journal.as_ref(), id.height);
+        let root = state_root_at(self.journal.as_ref(), id.height);
         let progress = self.progress.after(&effects, root);
         let trees = (&frontier, self.journal.as_ref());
         put_progress(&mut self.derived, &progress, trees, &effects.results)?;
-        self.derived.write(id.height)?;
+        self.derived.finish_block(id.height)?;
         drop(deriving);
-        self.store.watch_garbage();
+        self.store.tick_blob_gc();
 
         self.progress = progress;
         self.frontier = frontier;
@@ -258,7 +258,7 @@ fn put_effects(derived: &mut Derived, height: Height, effects: &Effects<'_>) -> 
             (key, codec::encode(&value))
         })
     });
-    derived.put_unread(Family::History, written)
+    derived.put_write_only(Family::History, written)
 }
 
 /// Writes a block's results, and the metadata needed to resume execution after it.
@@ -275,13 +275,13 @@ fn put_progress(
         Family::Results,
         [(height_key(executed.height), Some(codec::encode(&record)))],
     )?;
-    let left = derived.unread.left(journal.map(Journal::open));
+    let left = derived.write_only.resume_state(journal.map(Journal::open));
     let records = [
         (meta::EXECUTED, codec::encode(&executed)),
         (meta::LATTICE, progress.lattice.to_bytes().to_vec()),
         (meta::FRONTIER, codec::encode(blocks)),
     ];
-    let left = left.map(|left| (LEFT, codec::encode(&left)));
+    let left = left.map(|left| (RESUME_STATE_KEY, codec::encode(&left)));
     let records = records.into_iter().chain(left);
     derived.put(Family::Meta, records.map(|(key, value)| (key, Some(value))))
 }
@@ -304,7 +304,7 @@ impl Store {
 }
 
 /// The state root for the execution commitment at `height`. It is zero for block 0, and without a journal.
-fn root_of(journal: Option<&Journal>, height: Height) -> Hash {
+fn state_root_at(journal: Option<&Journal>, height: Height) -> Hash {
     let journal = journal.filter(|_| height > Height::ZERO);
     journal.map_or(Hash::ZERO, Journal::root)
 }
@@ -315,7 +315,7 @@ fn membership_of(block: &Block) -> Result<Arc<Membership>, StoreError> {
     Ok(Arc::new(membership.clone()))
 }
 
-fn read<T>(
+fn read_required<T>(
     store: &Store,
     height: Height,
     read: impl FnOnce(&Store, Height) -> Result<Option<T>, StoreError>,

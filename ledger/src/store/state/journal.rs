@@ -12,19 +12,19 @@ use rocksdb::{DBRawIterator, ReadOptions};
 use super::batch::{Derived, Known};
 use super::pre_state::ReadPlaces;
 use crate::execute::Change;
-use crate::journal::{self, Entry, Journal, PIECE, Piece, Place, Places};
+use crate::journal::{self, Entry, Journal, Piece, Place, Places, SUBTREE_ENTRIES};
 use crate::operation::Version;
 use crate::state::StateKey;
-use crate::store::db::{Database, bulk_read, failed};
+use crate::store::db::{Database, bulk_read, read_error};
 use crate::store::error::{RecordDamage, StoreError};
 use crate::store::replay::overlay::Near;
 use crate::store::replay::write_only::Left;
 use crate::store::schema::Family;
-use crate::store::{ReadView, damaged, decoded, required, schema};
+use crate::store::{ReadView, corrupt_record, decoded, required, schema};
 
 /// Loads the journal as of the last executed block. A verifier's store has no entries, and passes `left` instead.
 pub(crate) fn open(database: &Database, left: Option<&Left>) -> Result<Journal, StoreError> {
-    let pieces = read_pieces(database.iterate(Family::Pieces)?)?;
+    let pieces = read_subtrees(database.iterate(Family::Pieces)?)?;
     if let Some(left) = left {
         return Ok(Journal::restore(pieces, left.open.clone()));
     }
@@ -32,21 +32,21 @@ pub(crate) fn open(database: &Database, left: Option<&Left>) -> Result<Journal, 
     if pieces.last().is_some_and(|piece| piece.root == Hash::ZERO) {
         let last = u64::try_from(pieces.len()).unwrap_or(u64::MAX).saturating_sub(1);
         let mut entries = database.scan(Family::Journal, None, bulk_read())?;
-        entries.seek(schema::index_key(last.saturating_mul(PIECE)));
+        entries.seek(schema::index_key(last.saturating_mul(SUBTREE_ENTRIES)));
         while let Some((_, entry)) = entries.item() {
             open.push(Entry::leaf(entry));
             entries.next();
         }
-        entries.status().map_err(|error| failed(Family::Journal, error))?;
+        entries.status().map_err(|error| read_error(Family::Journal, error))?;
     }
     Ok(Journal::restore(pieces, open))
 }
 
-fn read_pieces(mut records: DBRawIterator<'_>) -> Result<Vec<Piece>, StoreError> {
+fn read_subtrees(mut records: DBRawIterator<'_>) -> Result<Vec<Piece>, StoreError> {
     let mut pieces: Vec<Piece> = Vec::new();
     records.seek_to_first();
     while let Some((key, value)) = records.item() {
-        let missing = || damaged(Family::Pieces, key, RecordDamage::Missing);
+        let missing = || corrupt_record(Family::Pieces, key, RecordDamage::Missing);
         let number = decoded(Family::Pieces, key, schema::decode_index(key))?;
         if usize::try_from(number) != Ok(pieces.len()) {
             return Err(missing());
@@ -54,12 +54,12 @@ fn read_pieces(mut records: DBRawIterator<'_>) -> Result<Vec<Piece>, StoreError>
         pieces.push(Piece::from_bytes(value).ok_or_else(missing)?);
         records.next();
     }
-    records.status().map_err(|error| failed(Family::Pieces, error))?;
+    records.status().map_err(|error| read_error(Family::Pieces, error))?;
     Ok(pieces)
 }
 
 /// Creates a journal with the fixed initial entry.
-pub(crate) fn begin(derived: &mut Derived) -> Result<Journal, StoreError> {
+pub(crate) fn create(derived: &mut Derived) -> Result<Journal, StoreError> {
     let mut journal = Journal::restore(Vec::new(), Frontier::new());
     put(derived, &mut journal, &[Entry::first()])?;
     Ok(journal)
@@ -77,8 +77,16 @@ pub(crate) fn advance(
         return Ok(());
     }
     let entries = {
-        let (known, order) = (derived.known(), None);
-        journal::entries(&mut Stored { known, read, order }, height, changes)?
+        let (known, order) = (derived.reader(), None);
+        journal::entries_for_block(
+            &mut Stored {
+                reader: known,
+                cached: read,
+                iterator: order,
+            },
+            height,
+            changes,
+        )?
     };
     // A next-key link that does not point upwards means that this key's `places` record was lost, although its
     // predecessor still links to it. Report that now, or the journal would diverge from other nodes' with no clue why.
@@ -86,7 +94,7 @@ pub(crate) fn advance(
         .iter()
         .filter_map(|entry| Some((entry.key.as_ref()?, entry.link.next.as_ref()?)));
     if let Some((_, lost)) = keys.find(|(key, next)| key >= next) {
-        return Err(damaged(Family::Places, lost.as_bytes(), RecordDamage::Missing));
+        return Err(corrupt_record(Family::Places, lost.as_bytes(), RecordDamage::Missing));
     }
     put(derived, journal, &entries)
 }
@@ -95,12 +103,12 @@ pub(crate) fn advance(
 pub(crate) fn put(derived: &mut Derived, journal: &mut Journal, entries: &[Entry]) -> Result<(), StoreError> {
     let encoded: Vec<Vec<u8>> = entries.iter().map(Entry::encode).collect();
     let records = encoded.iter().zip(journal.size()..);
-    derived.put_unread(
+    derived.put_write_only(
         Family::Journal,
         records.map(|(bytes, index)| (schema::index_key(index), bytes)),
     )?;
     let places = entries.iter().zip(journal.size()..).map(|(entry, index)| {
-        let place = entry.holds().then(|| schema::encode_place(index, &entry.link));
+        let place = entry.starts_active().then(|| schema::encode_place(index, &entry.link));
         (place_key(entry.key.as_ref()), place)
     });
     derived.put(Family::Places, places)?;
@@ -116,7 +124,7 @@ fn place_key(key: Option<&StateKey>) -> &[u8] {
     key.map_or(&[], StateKey::as_bytes)
 }
 
-fn read_place(key: &[u8], value: &[u8]) -> Result<(Option<StateKey>, Place), StoreError> {
+fn decode_current_entry(key: &[u8], value: &[u8]) -> Result<(Option<StateKey>, Place), StoreError> {
     let place = decoded(Family::Places, key, schema::decode_place(value))?;
     let key = (!key.is_empty()).then(|| decoded(Family::Places, key, StateKey::from_bytes(key)));
     Ok((key.transpose()?, place))
@@ -124,21 +132,21 @@ fn read_place(key: &[u8], value: &[u8]) -> Result<(Option<StateKey>, Place), Sto
 
 /// Looks up the keys' current journal entries in the store.
 struct Stored<'d> {
-    known: Known<'d>,
+    reader: Known<'d>,
     /// The entries that execution has already read. Empty if it read `state` instead.
-    read: ReadPlaces,
+    cached: ReadPlaces,
     /// The iterator for this block's predecessor lookups, created on first use.
-    order: Option<DBRawIterator<'d>>,
+    iterator: Option<DBRawIterator<'d>>,
 }
 
 impl Places for Stored<'_> {
     type Error = StoreError;
 
     fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<Place>>, StoreError> {
-        if keys.iter().all(|key| self.read.contains_key(key)) {
-            return Ok(keys.iter().map(|key| self.read.remove(key)).collect());
+        if keys.iter().all(|key| self.cached.contains_key(key)) {
+            return Ok(keys.iter().map(|key| self.cached.remove(key)).collect());
         }
-        self.known.get_many(Family::Places, keys, |key, value| {
+        self.reader.get_many(Family::Places, keys, |key, value| {
             // Only existing keys are looked up. Treating a missing one as new would make this node's journal diverge.
             let value = required(value, Family::Places, key.as_bytes())?;
             decoded(Family::Places, key.as_bytes(), schema::decode_place(value)).map(Some)
@@ -147,30 +155,33 @@ impl Places for Stored<'_> {
 
     fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, Place), StoreError> {
         let family = Family::Places;
-        let near = self.known.near.and_then(|near| near.below(family, key.as_bytes()));
-        if let Some((key, value)) = near.filter(|_| self.known.near.is_some_and(Near::is_all)) {
-            return read_place(key, value);
+        let near = self
+            .reader
+            .overlay
+            .and_then(|near| near.predecessor(family, key.as_bytes()));
+        if let Some((key, value)) = near.filter(|_| self.reader.overlay.is_some_and(Near::is_complete)) {
+            return decode_current_entry(key, value);
         }
-        let order = match &mut self.order {
+        let order = match &mut self.iterator {
             Some(order) => order,
-            None => self.order.insert(self.known.database.order(family)?),
+            None => self.iterator.insert(self.reader.database.neighbour_iterator(family)?),
         };
         order.seek_for_prev(key);
         // Skip keys that the overlay has deleted but the database still has, down to the overlay's own candidate.
         let beyond = |found: &[u8]| near.is_none_or(|(near, _)| found > near);
-        let hidden = |found: &[u8]| self.known.near.is_some_and(|near| near.hides(family, found));
+        let hidden = |found: &[u8]| self.reader.overlay.is_some_and(|near| near.shadows(family, found));
         while order
             .key()
             .is_some_and(|found| found == key.as_bytes() || (beyond(found) && hidden(found)))
         {
             order.prev();
         }
-        order.status().map_err(|error| failed(family, error))?;
+        order.status().map_err(|error| read_error(family, error))?;
         let stored = order.item().filter(|(found, _)| beyond(found));
         let (found, value) = stored
             .or(near)
-            .ok_or_else(|| damaged(family, key.as_bytes(), RecordDamage::Missing))?;
-        read_place(found, value)
+            .ok_or_else(|| corrupt_record(family, key.as_bytes(), RecordDamage::Missing))?;
+        decode_current_entry(found, value)
     }
 }
 
@@ -179,7 +190,7 @@ impl ReadView<'_> {
     pub(crate) fn entry(&self, index: u64) -> Result<Entry, StoreError> {
         let key = schema::index_key(index);
         let bytes = self.get_raw(Family::Journal, &key)?;
-        let bytes = bytes.ok_or_else(|| damaged(Family::Journal, &key, RecordDamage::Missing))?;
+        let bytes = bytes.ok_or_else(|| corrupt_record(Family::Journal, &key, RecordDamage::Missing))?;
         decoded(Family::Journal, &key, Entry::decode(&bytes))
     }
 
@@ -191,8 +202,8 @@ impl ReadView<'_> {
         for index in from..to {
             let key = schema::index_key(index);
             let Some((_, entry)) = records.item().filter(|(found, _)| *found == key) else {
-                records.status().map_err(|error| failed(Family::Journal, error))?;
-                return Err(damaged(Family::Journal, &key, RecordDamage::Missing));
+                records.status().map_err(|error| read_error(Family::Journal, error))?;
+                return Err(corrupt_record(Family::Journal, &key, RecordDamage::Missing));
             };
             entries.push(entry.to_vec());
             records.next();
@@ -205,15 +216,15 @@ impl ReadView<'_> {
         let mut records = self.scan_family(Family::Journal, ReadOptions::default())?;
         records.seek_to_last();
         let Some(key) = records.key() else {
-            records.status().map_err(|error| failed(Family::Journal, error))?;
+            records.status().map_err(|error| read_error(Family::Journal, error))?;
             return Ok(0);
         };
         Ok(decoded(Family::Journal, key, schema::decode_index(key))?.saturating_add(1))
     }
 
     /// The records of all subtrees of the journal, in order.
-    pub(crate) fn pieces(&self) -> Result<Vec<Piece>, StoreError> {
-        read_pieces(self.iterate(Family::Pieces, ReadOptions::default())?)
+    pub(crate) fn journal_subtrees(&self) -> Result<Vec<Piece>, StoreError> {
+        read_subtrees(self.iterate(Family::Pieces, ReadOptions::default())?)
     }
 
     /// The first block after `height` that wrote a key.
@@ -226,7 +237,7 @@ impl ReadView<'_> {
         records.seek(schema::history_key(key, first));
         let prefix = schema::history_prefix(key);
         let Some(found) = records.key().filter(|found| found.starts_with(&prefix)) else {
-            records.status().map_err(|error| failed(Family::History, error))?;
+            records.status().map_err(|error| read_error(Family::History, error))?;
             return Ok(None);
         };
         let (_, version) = decoded(Family::History, found, schema::decode_history_key(found))?;
@@ -234,19 +245,19 @@ impl ReadView<'_> {
     }
 
     /// The error for a journal entry that the block at `height` should have appended, but that is missing.
-    pub(crate) fn no_entry(&self, height: Height) -> StoreError {
-        damaged(Family::Journal, &schema::height_key(height), RecordDamage::Dangling)
+    pub(crate) fn missing_entry_error(&self, height: Height) -> StoreError {
+        corrupt_record(Family::Journal, &schema::height_key(height), RecordDamage::Dangling)
     }
 
     /// The current journal entry of the greatest key that is at most `key`.
-    pub(crate) fn place(&self, key: &[u8]) -> Result<Place, StoreError> {
+    pub(crate) fn current_entry(&self, key: &[u8]) -> Result<Place, StoreError> {
         let mut records = self.iterate(Family::Places, ReadOptions::default())?;
         records.seek_for_prev(key);
         match records.item() {
             Some((key, value)) => decoded(Family::Places, key, schema::decode_place(value)),
             None => {
-                records.status().map_err(|error| failed(Family::Places, error))?;
-                Err(damaged(Family::Places, key, RecordDamage::Missing))
+                records.status().map_err(|error| read_error(Family::Places, error))?;
+                Err(corrupt_record(Family::Places, key, RecordDamage::Missing))
             }
         }
     }

@@ -20,7 +20,7 @@ pub(crate) type ReadPlaces = HashMap<StateKey, Place>;
 
 /// The state before the block being executed.
 pub(crate) struct Before<'d> {
-    known: Known<'d>,
+    reader: Known<'d>,
     has_journal: bool,
     places: Mutex<ReadPlaces>,
 }
@@ -28,19 +28,19 @@ pub(crate) struct Before<'d> {
 impl<'d> Before<'d> {
     pub(crate) fn new(known: Known<'d>, has_journal: bool) -> Self {
         Self {
-            known,
+            reader: known,
             has_journal,
             places: Mutex::default(),
         }
     }
 
     /// Returns the entries read so far, so that the journal update need not read them again.
-    pub(crate) fn into_places(self) -> ReadPlaces {
+    pub(crate) fn into_journal_entries(self) -> ReadPlaces {
         self.places.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn by_journal(&self, keys: &[StateKey]) -> Result<Vec<Option<Held>>, StoreError> {
-        self.known.get_many(Family::Places, keys, |key, found| {
+    fn read_from_journal(&self, keys: &[StateKey]) -> Result<Vec<Option<Held>>, StoreError> {
+        self.reader.get_many(Family::Places, keys, |key, found| {
             let Some(found) = found else { return Ok(None) };
             let place = decoded(Family::Places, key.as_bytes(), schema::decode_place(found))?;
             let hash = required(place.link.value, Family::Places, key.as_bytes())?;
@@ -53,11 +53,11 @@ impl<'d> Before<'d> {
         })
     }
 
-    fn by_state(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, StoreError> {
-        self.known.get_many(Family::State, keys, |key, found| {
+    fn read_from_state(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, StoreError> {
+        self.reader.get_many(Family::State, keys, |key, found| {
             let Some(found) = found else { return Ok(None) };
             let stored = decoded(Family::State, key.as_bytes(), schema::decode_state_value(found))?;
-            Ok(Some(digesting.held(stored)))
+            Ok(Some(digesting.prior_value(stored)))
         })
     }
 }
@@ -67,14 +67,14 @@ impl StateView for Before<'_> {
 
     fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, StoreError> {
         match digesting {
-            Digesting::Hashes if self.has_journal => self.by_journal(keys),
-            Digesting::Hashes | Digesting::Values => self.by_state(keys, digesting),
+            Digesting::Hashes if self.has_journal => self.read_from_journal(keys),
+            Digesting::Hashes | Digesting::Values => self.read_from_state(keys, digesting),
         }
     }
 
     fn seen(&self, ids: &[Remembered]) -> Result<Vec<bool>, StoreError> {
         let keys: Vec<[u8; 40]> = ids.iter().map(schema::recent_key).collect();
-        self.known
+        self.reader
             .get_many(Family::Recent, &keys, |_, value| Ok(value.is_some()))
     }
 }

@@ -14,9 +14,9 @@ use rayon::{ThreadPool, ThreadPoolBuilder};
 /// The number of concurrent reads.
 const THREADS: usize = 4;
 /// The number of keys that the caller reads itself, to measure the latency.
-const PROBE: usize = 8;
+const PROBE_KEYS: usize = 8;
 /// The pool is used if the probe takes at least this long. For cached data, it would cost more CPU time than it saves.
-const SLOW: Duration = Duration::from_micros(300);
+const SLOW_PROBE: Duration = Duration::from_micros(300);
 
 /// A pool that starts when reads are first slow. If its threads cannot be spawned, the caller does all reads.
 #[derive(Debug, Default)]
@@ -33,12 +33,19 @@ impl Readers {
         if rayon::current_thread_index().is_some() && rayon::current_num_threads() >= THREADS {
             return read(keys);
         }
-        let Some((probe, rest)) = keys.split_at_checked(PROBE).filter(|(_, rest)| rest.len() >= PROBE) else {
+        let Some((probe, rest)) = keys
+            .split_at_checked(PROBE_KEYS)
+            .filter(|(_, rest)| rest.len() >= PROBE_KEYS)
+        else {
             return read(keys);
         };
         let begun = Instant::now();
         let mut answers = read(probe)?;
-        let pool = if begun.elapsed() < SLOW { None } else { self.pool() };
+        let pool = if begun.elapsed() < SLOW_PROBE {
+            None
+        } else {
+            self.pool()
+        };
         let runs = match pool {
             Some(pool) => pool.install(|| rest.par_chunks(rest.len().div_ceil(THREADS)).map(&read).collect()),
             None => vec![read(rest)],
@@ -67,7 +74,7 @@ mod tests {
     /// Gives each key back, later the smaller it is; fails from one key on.
     fn slowly(keys: &[u32], fails_from: u32) -> Result<Vec<u32>, u32> {
         let first = keys.first().copied().unwrap_or(0);
-        std::thread::sleep(SLOW.saturating_mul(64_u32.saturating_sub(first)));
+        std::thread::sleep(SLOW_PROBE.saturating_mul(64_u32.saturating_sub(first)));
         let answer = |key: &u32| if *key < fails_from { Ok(*key) } else { Err(*key) };
         keys.iter().map(answer).collect()
     }

@@ -25,7 +25,7 @@ impl Store {
         let remembered = database.get_many(Family::Recent, &keys, |_, found| Ok(found.is_some()))?;
         // The executor sets this time before writing a block, and it is read after the lookup, so it accounts for any
         // entries that were evicted concurrently.
-        let remembers_after = self.position().remembers_after;
+        let remembers_after = self.position().replay_set_complete_after;
         let was_executed = |(transaction, remembered): (&Remembered, bool)| {
             if remembered || remembers_after.is_some_and(|time| transaction.expires_at > time) {
                 return Ok(remembered);
@@ -52,8 +52,8 @@ pub(crate) fn put(
     };
     let (last, boundary) = (replay_boundary(before), replay_boundary(block.header().time));
     if boundary > last {
-        let (from, to) = schema::forgotten_range(last, boundary);
-        derived.remove(Family::Recent, &from, &to)?;
+        let (from, to) = schema::eviction_range(last, boundary);
+        derived.delete_range(Family::Recent, &from, &to)?;
     }
     // Insert in key order, as for state changes, which halves the cost of memtable inserts.
     let mut first: Vec<(Remembered, Version)> = effects.first.iter().copied().filter_map(at).collect();
@@ -61,7 +61,7 @@ pub(crate) fn put(
     let positions = first
         .iter()
         .map(|(entry, version)| (entry.id.0.as_bytes(), schema::encode_position(*version)));
-    derived.put_unread(Family::Transactions, positions)?;
+    derived.put_write_only(Family::Transactions, positions)?;
     first.sort_unstable_by_key(|(entry, _)| *entry);
     derived.put(
         Family::Recent,
@@ -70,7 +70,7 @@ pub(crate) fn put(
     // An expired transaction may have been executed before, so check the index: an id keeps its first position.
     for (entry, version) in effects.expired.iter().copied().filter_map(at) {
         let id = entry.id.0.as_bytes();
-        if !derived.known().contains(Family::Transactions, id)? {
+        if !derived.reader().contains(Family::Transactions, id)? {
             derived.put(Family::Transactions, [(id, Some(schema::encode_position(version)))])?;
         }
     }

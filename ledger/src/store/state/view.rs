@@ -14,10 +14,10 @@ use crate::codec;
 use crate::operation::{Namespace, Operation, Version};
 use crate::result::TransactionResult;
 use crate::state::{Entry, StateKey};
-use crate::store::db::{bulk_read, failed};
+use crate::store::db::{bulk_read, read_error};
 use crate::store::error::{BlockDamage, RecordDamage, StoreError};
 use crate::store::schema::{Family, HistoryRecord, ResultsRecord, height_key, meta};
-use crate::store::{Scan, Store, damaged, decoded, schema};
+use crate::store::{Scan, Store, corrupt_record, decoded, schema};
 
 /// One page of a paginated result.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ pub struct ReadView<'s> {
     snapshot: Snapshot<'s>,
     executed: Option<Executed>,
     /// Whether point reads are cache-only. A miss then fails with [`StoreError::NotAtHand`].
-    at_hand: bool,
+    cache_only: bool,
 }
 
 impl Store {
@@ -67,7 +67,7 @@ impl Store {
     /// # Errors
     /// If the record of the executed height is corrupt.
     pub fn view(&self) -> Result<ReadView<'_>, StoreError> {
-        self.view_of(false)
+        self.new_view(false)
     }
 
     /// Calls `read` with a view whose point reads never wait for the disk. Returns `None` if it needs a record that is
@@ -75,23 +75,23 @@ impl Store {
     ///
     /// # Errors
     /// Any other error that `read` returns.
-    pub fn at_hand<T>(
+    pub fn try_read_cached<T>(
         &self,
         read: impl FnOnce(&ReadView<'_>) -> Result<T, StoreError>,
     ) -> Result<Option<T>, StoreError> {
-        match self.view_of(true).and_then(|view| read(&view)) {
+        match self.new_view(true).and_then(|view| read(&view)) {
             Ok(found) => Ok(Some(found)),
             Err(StoreError::NotAtHand) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    fn view_of(&self, at_hand: bool) -> Result<ReadView<'_>, StoreError> {
+    fn new_view(&self, at_hand: bool) -> Result<ReadView<'_>, StoreError> {
         let mut view = ReadView {
             store: self,
             snapshot: self.0.database.snapshot(),
             executed: None,
-            at_hand,
+            cache_only: at_hand,
         };
         let executed = view.get_raw(Family::Meta, meta::EXECUTED)?;
         view.executed = executed
@@ -277,7 +277,7 @@ impl ReadView<'_> {
             let position = usize::try_from(version.position).ok()?;
             record.outcomes.get(position).copied()
         });
-        let outcome = outcome.ok_or_else(|| damaged(Family::Transactions, key, RecordDamage::Dangling))?;
+        let outcome = outcome.ok_or_else(|| corrupt_record(Family::Transactions, key, RecordDamage::Dangling))?;
         Ok(Some(FoundTransaction {
             version,
             result: TransactionResult { id, outcome },
@@ -315,14 +315,14 @@ impl ReadView<'_> {
 
     pub(crate) fn get_raw(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let (handle, mut how) = (self.store.0.database.family(family)?, ReadOptions::default());
-        if self.at_hand {
+        if self.cache_only {
             how.set_read_tier(ReadTier::BlockCache);
         }
         self.snapshot
             .get_cf_opt(handle, key, how)
             .map_err(|error| match error.kind() {
-                ErrorKind::Incomplete if self.at_hand => StoreError::NotAtHand,
-                _ => failed(family, error),
+                ErrorKind::Incomplete if self.cache_only => StoreError::NotAtHand,
+                _ => read_error(family, error),
             })
     }
 
@@ -351,7 +351,7 @@ impl<'s> Past<'s> {
         let block = self.block(version.height)?;
         let transaction = at(block.transactions(), version.position);
         let operation = transaction.and_then(|transaction| at(&transaction.body().operations, record.operation));
-        let dangling = || damaged(Family::History, key, RecordDamage::Dangling);
+        let dangling = || corrupt_record(Family::History, key, RecordDamage::Dangling);
         let value = match operation {
             Some(Operation::Put { value, .. }) if !record.deleted => Some(value.clone()),
             Some(Operation::Delete { .. }) if record.deleted => None,

@@ -90,7 +90,7 @@ fn an_export_becomes_a_backup_of_which_a_node_can_be_made() {
     let manifest = backup::Manifest::read(dir.path()).unwrap();
     let data = tempfile::tempdir().unwrap();
     manifest.copy_store(dir.path(), data.path(), &mut |_, _| ()).unwrap();
-    Store::renew(data.path(), Incarnation([9; 16])).unwrap();
+    Store::reset_incarnation(data.path(), Incarnation([9; 16])).unwrap();
     let node = Store::open(data.path()).unwrap();
     let last = &original().1.blocks[usize::try_from(EXECUTED.get()).unwrap()];
     assert_eq!((node.tip(), node.vote().unwrap().term), (last.id(), last.header().term));

@@ -104,11 +104,11 @@ fn an_old_state_under_a_new_certificate_is_no_recent_one() {
     let made = now.verify(&chain.genesis, &Demands::default()).unwrap().certified.time;
     assert!(now.verify(&chain.genesis, &demands(made)).is_ok());
     let late = now.verify(&chain.genesis, &demands(made.plus(1))).unwrap_err();
-    assert!(!late.is_lie(), "{late}");
+    assert!(!late.is_invalid(), "{late}");
     let early = quipu_crypto::id::Height(2);
     let old = chain.prove(asked("default", b"c"), Some(early), 1);
     let refused = old.verify(&chain.genesis, &demands(made)).unwrap_err();
-    assert_eq!((refused.is_lie(), refused), (false, ProofFault::Past(early)));
+    assert_eq!((refused.is_invalid(), refused), (false, ProofFault::Past(early)));
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn no_key_is_left_out_of_a_list() {
         forged.shown.remove(left_out);
         match judged(&chain, &forged) {
             Ok(()) => assert!(chain.proven(&forged).next.is_some(), "it says itself that more follows"),
-            Err(fault) => assert!(fault.is_lie(), "{fault}"),
+            Err(fault) => assert!(fault.is_invalid(), "{fault}"),
         }
     }
     let mut forged = whole.clone();

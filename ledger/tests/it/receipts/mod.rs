@@ -227,7 +227,7 @@ fn a_reader_gets_what_it_demands_or_hears_why_not() {
     assert_eq!(judge(&first, None, Some(noted)), Ok(()));
     let later = Some(noted.plus(1));
     let refused = judge(&first, None, later).unwrap_err();
-    assert!(matches!(refused, ReceiptFault::TooOld { .. }) && !refused.is_lie());
+    assert!(matches!(refused, ReceiptFault::TooOld { .. }) && !refused.is_invalid());
     assert_eq!(judge(&newest, None, later), Ok(()));
 
     // A block that the receipt shows can be held against another source.
@@ -237,7 +237,7 @@ fn a_reader_gets_what_it_demands_or_hears_why_not() {
     // Any other block must be asked for, whether it is above the transaction or not.
     let trust = Some((trusted.height, trusted.hash));
     let refused = judge(&newest, trust, None).unwrap_err();
-    assert!(matches!(refused, ReceiptFault::NotShown { .. }) && !refused.is_lie());
+    assert!(matches!(refused, ReceiptFault::NotShown { .. }) && !refused.is_invalid());
     let since = chain.reaching(
         id,
         Reach {

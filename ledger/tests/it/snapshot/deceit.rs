@@ -147,7 +147,7 @@ fn whoever_has_the_chain_can_tell_a_false_manifest_and_whose_it_is() {
         change(&mut manifest);
         let signed = SignedManifest::decode(&manifest.sign(&key).encode()).unwrap();
         let genesis = &source().filled.genesis;
-        let (report, verdict) = verify::judge_image(&newcomer.data(), genesis, signed, &mut |_| ()).unwrap();
+        let (report, verdict) = verify::verify_snapshot(&newcomer.data(), genesis, signed, &mut |_| ()).unwrap();
         assert!(report.ok(), "{report:?}");
         verdict
     };
@@ -313,7 +313,7 @@ proptest! {
         }
         let store = &source().store;
         check(&store.header_run(Height(1)).unwrap().unwrap(), at, flip, cut)?;
-        check(&store.past(Height(100), Height(101), 1).unwrap(), at, flip, cut)?;
+        check(&store.backfill_blocks(Height(100), Height(101), 1).unwrap(), at, flip, cut)?;
         let image = Image::take(store).unwrap().unwrap();
         check(&image.manifest().clone().sign(&node_key(0)), at, flip, cut)?;
         let mut chunk = image.chunk(image.manifest().chunks[0]).unwrap().unwrap();

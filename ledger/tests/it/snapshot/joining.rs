@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quipu_ledger::codec;
-use quipu_ledger::limits::{MAX_CHUNK_BYTES, MAX_MEMBERS, RUN_BYTES};
+use quipu_ledger::limits::{BLOCK_BATCH_BYTES, MAX_CHUNK_BYTES, MAX_MEMBERS};
 use quipu_ledger::membership::Member;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::proof::Question;
@@ -365,9 +365,9 @@ fn headers_between_large_memberships_travel_in_messages_of_bounded_length() {
     while outlook.height() < chain.tip.id().height {
         let run = chain.store.header_run(outlook.height().next()).unwrap().unwrap();
         let length = codec::encode(&run).len();
-        assert!(length <= 2 * RUN_BYTES, "{length} bytes");
+        assert!(length <= 2 * BLOCK_BATCH_BYTES, "{length} bytes");
         sent += length;
         outlook.add(run).unwrap();
     }
-    assert!(sent > 2 * RUN_BYTES, "{sent} bytes are no test");
+    assert!(sent > 2 * BLOCK_BATCH_BYTES, "{sent} bytes are no test");
 }

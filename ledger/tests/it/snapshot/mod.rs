@@ -210,7 +210,9 @@ fn give(arrival: &mut Arrival, wanted: &Wanted, peer: &dyn Peer) -> Result<(), A
             arrival.add_chunk(hash, &peer.chunk(chunk.unwrap_or_default()))
         }
         Wanted::Headers(first) => arrival.add_headers(peer.headers(store.header_run(first).unwrap().unwrap())),
-        Wanted::Blocks(first, last) => arrival.add_blocks(peer.blocks(store.past(first, last, 60_000).unwrap())),
+        Wanted::Blocks(first, last) => {
+            arrival.add_blocks(peer.blocks(store.backfill_blocks(first, last, 60_000).unwrap()))
+        }
     }
 }
 
@@ -218,7 +220,7 @@ fn give(arrival: &mut Arrival, wanted: &Wanted, peer: &dyn Peer) -> Result<(), A
 fn close_gap(store: &Store, peer: &dyn Peer) -> Result<(), ArrivalError> {
     let mut past = Past::new(store.clone());
     while let Some((first, last)) = past.wanted() {
-        past.add(peer.blocks(source().store.past(first, last, 30_000).unwrap()))?;
+        past.add(peer.blocks(source().store.backfill_blocks(first, last, 30_000).unwrap()))?;
     }
     Ok(())
 }

@@ -90,6 +90,9 @@ fn pruning_takes_old_transactions_and_leaves_the_rest_as_it_was() {
     // Of such a node another one can still be made.
     let store = Store::open_with(dir.path(), &small()).unwrap();
     assert_eq!(store.pruned(), from);
-    assert!(store.past(Height(1), LAST, usize::MAX).unwrap().len() > 100);
-    assert_eq!(store.past(Height(1), Height(20), 1).unwrap_err(), not_here(Height(20)));
+    assert!(store.backfill_blocks(Height(1), LAST, usize::MAX).unwrap().len() > 100);
+    assert_eq!(
+        store.backfill_blocks(Height(1), Height(20), 1).unwrap_err(),
+        not_here(Height(20))
+    );
 }

@@ -25,7 +25,7 @@ impl StateView for Maps {
     type Error = Infallible;
 
     fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, Infallible> {
-        let held = |key| self.state.get(key).map(|stored| digesting.held(stored.clone()));
+        let held = |key| self.state.get(key).map(|stored| digesting.prior_value(stored.clone()));
         Ok(keys.iter().map(held).collect())
     }
 
@@ -43,7 +43,7 @@ impl Maps {
     pub fn take(&mut self, block: &Block, effects: &Effects<'_>) {
         for change in &effects.changes {
             let before = self.state.get(&change.key);
-            let before = before.map(|stored| block.header().digesting().held(stored.clone()));
+            let before = before.map(|stored| block.header().digesting().prior_value(stored.clone()));
             assert_eq!(before, change.before, "{}", change.key);
             match change.after {
                 Some(stored) => self.state.insert(
@@ -57,8 +57,8 @@ impl Maps {
             };
         }
         let height = block.header().height;
-        let Ok(entries) = journal::entries(&mut self.places, height, &effects.changes);
-        self.journal.keep(&mut self.places, &entries);
+        let Ok(entries) = journal::entries_for_block(&mut self.places, height, &effects.changes);
+        self.journal.append_in_memory(&mut self.places, &entries);
         let boundary = replay_boundary(block.header().time);
         self.recent.retain(|entry| entry.expires_at > boundary);
         let first = effects.first.iter().map(|position| usize::try_from(*position).unwrap());

@@ -75,7 +75,10 @@ fn the_number_of_tables_does_not_grow_with_the_flushes_and_bodies_are_not_rewrit
     let tables = store.tables(scratch.path()).unwrap();
     aged::extend(&store, &blocks[4..], 1);
     wait_for_at_most(200, dir.path());
-    assert!(matches!(tables.look(Height(3), blocks[3].hash()), Ok(OnDisk::Sound(_))));
+    assert!(matches!(
+        tables.check_block(Height(3), blocks[3].hash()),
+        Ok(OnDisk::Sound(_))
+    ));
     assert_eq!(all_blocks(&store).unwrap(), blocks);
     assert!(blobs.len() >= 2 && blobs.iter().all(|(name, _)| dir.path().join(name).exists()));
     drop((tables, store));
@@ -187,7 +190,7 @@ fn running_out_of_file_descriptors_at_any_point_is_not_damage() {
     loop {
         match Store::open_read_only(dir.path(), scratch.path()) {
             Ok(store) => {
-                assert!(!store.cut_at_opening());
+                assert!(!store.had_corrupt_tail());
                 if let Err(error) = all_blocks(&store) {
                     assert!(
                         error.is_environmental() && !error.to_string().contains("damaged"),

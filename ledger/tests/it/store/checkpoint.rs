@@ -100,13 +100,13 @@ fn a_renewed_copy_has_promised_nothing_and_keeps_the_chain() {
         LogChange::CommitHint(Height(55)),
     ];
     store.write_log(&promised, true).unwrap();
-    let before = store.standing().unwrap();
+    let before = store.summary().unwrap();
     let copy = dir.path().join("copy");
     store.checkpoint(&copy).unwrap();
-    Store::renew(&copy, Incarnation([8; 16])).unwrap();
+    Store::reset_incarnation(&copy, Incarnation([8; 16])).unwrap();
 
     let copy = Store::open(&copy).unwrap();
-    let renewed = copy.standing().unwrap();
+    let renewed = copy.summary().unwrap();
     assert_eq!(
         (renewed.incarnation, before.incarnation),
         (Incarnation([8; 16]), Incarnation([5; 16]))

@@ -72,7 +72,7 @@ fn what_was_appended_and_promised_is_there_after_a_restart() {
     assert_eq!(store.starts().unwrap(), 3);
     assert_eq!(store.recovering().unwrap(), Some(blocks[2].id()));
     assert_eq!(store.signed().unwrap(), Some(signed));
-    let promises: Vec<_> = store.promises().unwrap().into_iter().collect();
+    let promises: Vec<_> = store.peer_watermarks().unwrap().into_iter().collect();
     assert_eq!(promises, [(Slot(4), promise), (Slot(300), promise)]);
     assert_eq!(store.certificate(Height(1)).unwrap(), Some(certificate));
     assert_eq!(store.certificate(Height(2)).unwrap(), None);

@@ -20,7 +20,9 @@ fn again(bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
         schema::decode_height_key(bytes)
             .ok()
             .map(|height| schema::height_key(height).to_vec()),
-        schema::decode_promise_key(bytes).ok().map(schema::promise_key),
+        schema::decode_peer_watermark_key(bytes)
+            .ok()
+            .map(schema::peer_watermark_key),
         schema::decode_header_record(bytes)
             .ok()
             .map(|record| codec::encode(&record)),
@@ -121,7 +123,7 @@ fn valid() -> impl Strategy<Value = Vec<Vec<u8>>> {
             }),
             schema::encode_position(version),
             schema::recent_key(&entry).to_vec(),
-            schema::promise_key(Slot(small)),
+            schema::peer_watermark_key(Slot(small)),
             codec::encode(&VoteRecord {
                 term: Term(number),
                 voted_for: flag.then_some(Slot(small)),

@@ -260,7 +260,7 @@ fn what_rots_behind_the_caches_is_seen_on_the_disk() {
     let store = open(dir.path());
     let looked = || {
         let tables = store.tables(scratch.path()).unwrap();
-        let look = |block: &Block| tables.look(block.header().height, block.hash());
+        let look = |block: &Block| tables.check_block(block.header().height, block.hash());
         blocks.iter().map(look).collect::<Vec<_>>()
     };
     assert!(looked().iter().all(|found| matches!(found, Ok(OnDisk::Sound(_)))));
@@ -313,7 +313,7 @@ fn the_disk_can_be_looked_at_while_much_is_written() {
         let looked = (0..40).filter(|_| {
             looks.fetch_add(1, Ordering::Relaxed);
             let tables = store.tables(scratch.path());
-            tables.is_ok_and(|tables| tables.look(Height(3), blocks[3].hash()).is_ok())
+            tables.is_ok_and(|tables| tables.check_block(Height(3), blocks[3].hash()).is_ok())
         });
         assert_eq!(looked.count(), 40);
     });
@@ -325,19 +325,19 @@ fn a_log_that_ends_in_damaged_records_is_cut_behind_what_is_executed() {
         let dir = tempfile::tempdir().unwrap();
         let blocks = chain(1);
         stored(dir.path(), &blocks);
-        assert!(!open(dir.path()).cut_at_opening());
+        assert!(!open(dir.path()).had_corrupt_tail());
         let database = raw(dir.path());
         (first..=9).for_each(|height| change(&database, Family::Headers, height, |header| header[150] ^= 1));
         drop(database);
         let store = open(dir.path());
-        assert!(store.cut_at_opening());
+        assert!(store.had_corrupt_tail());
         assert_eq!(store.tip(), blocks[first as usize - 1].id());
         assert_eq!(store.block(Height(9)).unwrap(), None);
         // What was cut comes again.
         store.write_log(&append(&blocks[first as usize..]), true).unwrap();
         drop(store);
         let store = open(dir.path());
-        assert!(!store.cut_at_opening());
+        assert!(!store.had_corrupt_tail());
         assert_eq!(store.blocks(Height(0), Height(9), usize::MAX).unwrap().1, blocks);
     }
 }

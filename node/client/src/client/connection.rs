@@ -20,35 +20,35 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::protocol::{Answer, Call, CloseCode, MAX_RESPONSE_BYTES, MAX_WAITING_REQUESTS, Response};
+use crate::protocol::{Answer, Call, CloseCode, MAX_PENDING_REQUESTS, MAX_RESPONSE_BYTES, Response};
 use crate::transport::close::close;
 use crate::transport::frame::{Batch, FrameError, FrameReader};
 
 /// Maximum number of requests in flight. It is below the node's limit, because the node also counts requests that the
 /// client has abandoned.
-const MAX_CALLS: usize = MAX_WAITING_REQUESTS / 4 * 3;
+const MAX_IN_FLIGHT: usize = MAX_PENDING_REQUESTS / 4 * 3;
 /// Capacity of the queue to the writer task, in frames.
-const OUTGOING: usize = 512;
+const SEND_QUEUE_FRAMES: usize = 512;
 /// Interval between liveness checks.
-const LOOK: Duration = Duration::from_millis(50);
+const TICK: Duration = Duration::from_millis(50);
 /// A tick that takes this long shows that this process itself is delayed. Such a tick is not counted.
-const LATE: Duration = Duration::from_millis(60);
+const LATE_TICK: Duration = Duration::from_millis(60);
 /// After this many ticks without a packet while requests are pending, the client sends a probe.
-const LOOKS_BEFORE_PROBE: u32 = 2;
+const TICKS_BEFORE_PROBE: u32 = 2;
 /// Safety factor for timeouts: a multiple of the node's recent acknowledgement delay, or a number of round trips.
-const SLACK: u32 = 4;
+const SAFETY_FACTOR: u32 = 4;
 /// The request number of probes. No other request uses it.
-const PROBE: u64 = u64::MAX;
+const PROBE_NUMBER: u64 = u64::MAX;
 /// Maximum number of unanswered probes. It bounds the probes to a node that acknowledges packets but never responds.
-const MOST_PROBES: u32 = 16;
+const MAX_PROBES: u32 = 16;
 
 /// Why a request on a connection got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LinkError {
     /// The connection is closed.
-    Gone,
+    Closed,
     /// The node has not responded to any request for this long.
-    Quiet(Duration),
+    TimedOut(Duration),
     /// Too many requests are in flight, and the policy is not to wait.
     Full,
 }
@@ -57,11 +57,11 @@ pub(crate) enum LinkError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Turn {
     /// Wait for a free slot.
-    Waits,
+    Wait,
     /// Fail immediately.
-    Leaves,
+    Reject,
     /// Ignore the limit. Only for rare requests.
-    Passes,
+    Bypass,
 }
 
 /// A multiplexed connection to one node. Dropping it closes the connection.
@@ -70,7 +70,7 @@ pub(crate) struct Link {
     pub(crate) connection: quinn::Connection,
     outgoing: mpsc::Sender<Bytes>,
     waiting: Arc<Waiting>,
-    places: Semaphore,
+    permits: Semaphore,
     next: AtomicU64,
     tasks: [JoinHandle<()>; 3],
 }
@@ -79,13 +79,13 @@ pub(crate) struct Link {
 #[derive(Debug)]
 struct Waiting {
     /// Number of liveness ticks so far, one every [`TICK`].
-    looks: AtomicU32,
+    ticks: AtomicU32,
     /// The tick at which a response, or a part of one, last arrived.
-    heard: AtomicU32,
+    last_progress_tick: AtomicU32,
     /// Response channels by request number. `None` once the connection is closed.
     calls: Mutex<Option<HashMap<u64, oneshot::Sender<Answer>>>>,
     /// The node's protocol violation, if there was one.
-    broken: Mutex<Option<String>>,
+    protocol_error: Mutex<Option<String>>,
     /// Unanswered probes. Invariant: at most [`MAX_PROBES`].
     probes: AtomicU32,
 }
@@ -101,41 +101,41 @@ impl Link {
         silence: Duration,
     ) -> Self {
         let waiting = Arc::new(Waiting {
-            looks: AtomicU32::new(0),
-            heard: AtomicU32::new(0),
+            ticks: AtomicU32::new(0),
+            last_progress_tick: AtomicU32::new(0),
             calls: Mutex::new(Some(HashMap::new())),
-            broken: Mutex::new(None),
+            protocol_error: Mutex::new(None),
             probes: AtomicU32::new(0),
         });
-        let (outgoing, frames) = mpsc::channel(OUTGOING);
-        let writer = tokio::spawn(write(sending, frames));
-        let reader = tokio::spawn(read(receiving, connection.clone(), Arc::clone(&waiting)));
+        let (outgoing, frames) = mpsc::channel(SEND_QUEUE_FRAMES);
+        let writer = tokio::spawn(write_requests(sending, frames));
+        let reader = tokio::spawn(read_responses(receiving, connection.clone(), Arc::clone(&waiting)));
         let watcher = Watcher {
             connection: connection.clone(),
             waiting: Arc::clone(&waiting),
             outgoing: outgoing.clone(),
             silence,
         };
-        let watcher = tokio::spawn(watcher.watch());
+        let watcher = tokio::spawn(watcher.run());
         Self {
             connection,
             outgoing,
             waiting,
-            places: Semaphore::new(MAX_CALLS),
+            permits: Semaphore::new(MAX_IN_FLIGHT),
             next: AtomicU64::new(0),
             tasks: [writer, reader, watcher],
         }
     }
 
     /// Whether the connection can no longer carry requests.
-    pub(crate) fn is_gone(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.connection.close_reason().is_some() || self.waiting.lock().is_none()
     }
 
     /// Describes the node's protocol violation, if there was one.
-    pub(crate) fn broken(&self) -> Option<String> {
+    pub(crate) fn protocol_error(&self) -> Option<String> {
         self.waiting
-            .broken
+            .protocol_error
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
@@ -154,16 +154,16 @@ impl Link {
         sent: &AtomicBool,
     ) -> Result<Answer, LinkError> {
         let _place = match turn {
-            Turn::Waits => Some(self.places.acquire().await.map_err(|_| LinkError::Gone)?),
-            Turn::Leaves => Some(self.places.try_acquire().map_err(|_| LinkError::Full)?),
-            Turn::Passes => None,
+            Turn::Wait => Some(self.permits.acquire().await.map_err(|_| LinkError::Closed)?),
+            Turn::Reject => Some(self.permits.try_acquire().map_err(|_| LinkError::Full)?),
+            Turn::Bypass => None,
         };
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, mut answer) = oneshot::channel();
         self.waiting
             .lock()
             .as_mut()
-            .ok_or(LinkError::Gone)?
+            .ok_or(LinkError::Closed)?
             .insert(number, sender);
         let _forget = Forget {
             waiting: &self.waiting,
@@ -173,21 +173,21 @@ impl Link {
         let mut frame = codec::encode(&number);
         frame.extend_from_slice(call);
         sent.store(true, Ordering::Relaxed);
-        self.outgoing.send(frame.into()).await.map_err(|_| LinkError::Gone)?;
+        self.outgoing.send(frame.into()).await.map_err(|_| LinkError::Closed)?;
         let Some(mut quiet) = quiet else {
-            return answer.await.map_err(|_| LinkError::Gone);
+            return answer.await.map_err(|_| LinkError::Closed);
         };
-        let asked = self.waiting.looks.load(Ordering::Relaxed);
+        let asked = self.waiting.ticks.load(Ordering::Relaxed);
         let (mut since, least) = (Duration::ZERO, quiet);
         loop {
             tokio::select! {
-                answer = &mut answer => return answer.map_err(|_| LinkError::Gone),
-                () = sleep(quiet.saturating_sub(since).max(LOOK)) => {}
+                answer = &mut answer => return answer.map_err(|_| LinkError::Closed),
+                () = sleep(quiet.saturating_sub(since).max(TICK)) => {}
             }
-            since = self.waiting.silence(asked);
+            since = self.waiting.time_without_progress(asked);
             quiet = least.saturating_add(self.transit_time(call.len()));
             if since >= quiet {
-                return Err(LinkError::Quiet(quiet));
+                return Err(LinkError::TimedOut(quiet));
             }
         }
     }
@@ -198,7 +198,7 @@ impl Link {
         let path = self.connection.stats().path;
         let windows = u64::try_from(request_bytes).unwrap_or(u64::MAX).checked_div(path.cwnd);
         let windows = u32::try_from(windows.unwrap_or(0)).unwrap_or(u32::MAX);
-        path.rtt.saturating_mul(windows.saturating_add(SLACK))
+        path.rtt.saturating_mul(windows.saturating_add(SAFETY_FACTOR))
     }
 }
 
@@ -216,13 +216,13 @@ impl Waiting {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn answer(&self, response: Response) {
-        if response.number == PROBE {
+    fn on_response(&self, response: Response) {
+        if response.number == PROBE_NUMBER {
             // A probe response shows that the node is alive, but not that pending requests make progress.
             self.probes.store(0, Ordering::Relaxed);
             return;
         }
-        self.progressed();
+        self.on_progress();
         let caller = self.lock().as_mut().and_then(|calls| calls.remove(&response.number));
         if let Some(caller) = caller {
             // The caller may have just given up.
@@ -231,14 +231,15 @@ impl Waiting {
     }
 
     /// Records that a response, or a part of one, has arrived.
-    fn progressed(&self) {
-        self.heard.store(self.looks.load(Ordering::Relaxed), Ordering::Relaxed);
+    fn on_progress(&self) {
+        self.last_progress_tick
+            .store(self.ticks.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
     /// How long no response data has arrived, counted from tick `asked` at the earliest.
-    fn silence(&self, asked: u32) -> Duration {
-        let since = asked.max(self.heard.load(Ordering::Relaxed));
-        LOOK.saturating_mul(self.looks.load(Ordering::Relaxed).saturating_sub(since))
+    fn time_without_progress(&self, asked: u32) -> Duration {
+        let since = asked.max(self.last_progress_tick.load(Ordering::Relaxed));
+        TICK.saturating_mul(self.ticks.load(Ordering::Relaxed).saturating_sub(since))
     }
 }
 
@@ -257,12 +258,12 @@ impl Drop for Forget<'_> {
 }
 
 /// Writes queued requests to the stream in batches.
-async fn write(mut stream: SendStream, mut frames: mpsc::Receiver<Bytes>) {
+async fn write_requests(mut stream: SendStream, mut frames: mpsc::Receiver<Bytes>) {
     let mut batch = Batch::default();
     let mut taken = Vec::new();
     loop {
         let count = tokio::select! {
-            count = frames.recv_many(&mut taken, OUTGOING) => count,
+            count = frames.recv_many(&mut taken, SEND_QUEUE_FRAMES) => count,
             _ = stream.stopped() => return,
         };
         for frame in &taken {
@@ -289,7 +290,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    async fn watch(self) {
+    async fn run(self) {
         let (mut heard, mut asked_then) = (0, 0);
         // Ticks since the last packet arrived, and those among them since the client sent something.
         let (mut quiet, mut unanswered) = (0_u32, 0_u32);
@@ -298,17 +299,17 @@ impl Watcher {
         let mut waited = 0_u32;
         loop {
             let since = Instant::now();
-            sleep(LOOK).await;
-            if since.elapsed() >= LATE {
+            sleep(TICK).await;
+            if since.elapsed() >= LATE_TICK {
                 continue;
             }
-            self.waiting.looks.fetch_add(1, Ordering::Relaxed);
+            self.waiting.ticks.fetch_add(1, Ordering::Relaxed);
             let stats = self.connection.stats();
             // Frames that need an acknowledgement: requests, and QUIC's pings for loss detection and keep-alive.
             let asked = stats.frame_tx.stream.saturating_add(stats.frame_tx.ping);
             let waits = self.waiting.lock().as_ref().is_some_and(|calls| !calls.is_empty());
             if stats.udp_rx.datagrams != heard {
-                waited = unanswered.saturating_mul(SLACK).max(waited.saturating_sub(1));
+                waited = unanswered.saturating_mul(SAFETY_FACTOR).max(waited.saturating_sub(1));
                 (heard, asked_then) = (stats.udp_rx.datagrams, asked);
                 (quiet, unanswered) = (0, 0);
                 continue;
@@ -316,11 +317,11 @@ impl Watcher {
             quiet = quiet.saturating_add(1);
             if asked != asked_then {
                 unanswered = unanswered.saturating_add(1);
-            } else if waits && quiet >= LOOKS_BEFORE_PROBE {
-                self.probe();
+            } else if waits && quiet >= TICKS_BEFORE_PROBE {
+                self.send_probe();
             }
             let patience = self.silence.max(stats.path.rtt.saturating_mul(4));
-            if waits && LOOK.saturating_mul(unanswered) >= patience.max(LOOK.saturating_mul(waited)) {
+            if waits && TICK.saturating_mul(unanswered) >= patience.max(TICK.saturating_mul(waited)) {
                 drop(self.waiting.lock().take());
                 self.connection.close(quinn::VarInt::from_u32(0), b"");
                 return;
@@ -328,11 +329,11 @@ impl Watcher {
         }
     }
 
-    fn probe(&self) {
-        if self.waiting.probes.load(Ordering::Relaxed) >= MOST_PROBES {
+    fn send_probe(&self) {
+        if self.waiting.probes.load(Ordering::Relaxed) >= MAX_PROBES {
             return;
         }
-        let mut frame = codec::encode(&PROBE);
+        let mut frame = codec::encode(&PROBE_NUMBER);
         frame.extend_from_slice(&codec::encode(&Call::Status));
         // If the queue is full, the node has enough to acknowledge without a probe.
         if self.outgoing.try_send(frame.into()).is_ok() {
@@ -342,20 +343,20 @@ impl Watcher {
 }
 
 /// Delivers responses to their callers until the stream ends, then fails all pending requests.
-async fn read(stream: RecvStream, connection: quinn::Connection, waiting: Arc<Waiting>) {
+async fn read_responses(stream: RecvStream, connection: quinn::Connection, waiting: Arc<Waiting>) {
     let mut reader = FrameReader::new(stream, MAX_RESPONSE_BYTES);
     let ended = loop {
-        match reader.next_with_progress(|| waiting.progressed()).await {
+        match reader.next_with_progress(|| waiting.on_progress()).await {
             Ok(Some(frame)) => match codec::decode(&frame, MAX_RESPONSE_BYTES) {
-                Ok(response) => waiting.answer(response),
+                Ok(response) => waiting.on_response(response),
                 Err(error) => break Some(error.into()),
             },
             Ok(None) => break None,
             Err(error) => break Some(error),
         }
     };
-    if let Some(error) = ended.filter(FrameError::is_protocol) {
-        *waiting.broken.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.to_string());
+    if let Some(error) = ended.filter(FrameError::is_protocol_violation) {
+        *waiting.protocol_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error.to_string());
         close(&connection, CloseCode::Protocol);
     }
     // Dropping the senders tells every caller that the connection is closed.

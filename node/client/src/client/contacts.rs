@@ -5,7 +5,7 @@ use crate::{Contact, Endpoint};
 
 /// Builds the nodes for `endpoints`, those with a contact first. The listed address remains as a fallback, so a stale
 /// contact does no harm.
-pub(super) fn routes(mut endpoints: Vec<Endpoint>, contacts: &[Contact]) -> impl Iterator<Item = Node> + use<> {
+pub(super) fn apply_contacts(mut endpoints: Vec<Endpoint>, contacts: &[Contact]) -> impl Iterator<Item = Node> + use<> {
     let contacts: Vec<Endpoint> = contacts.iter().map(Contact::endpoint).collect();
     let place = |node: &Endpoint| contacts.iter().position(|contact| contact.key == node.key);
     endpoints.sort_by_key(|node| place(node).unwrap_or(usize::MAX));

@@ -53,7 +53,9 @@ impl Dialler {
         })?;
         // A node that does not know the client's key completes the handshake and then closes the connection.
         let consent = timeout(limit.max(connection.rtt().saturating_mul(4)), connection.open_bi()).await;
-        let (sending, receiving) = consent.map_err(|_| too_slow())?.map_err(|error| failure(&error))?;
+        let (sending, receiving) = consent
+            .map_err(|_| too_slow())?
+            .map_err(|error| to_attempt_error(&error))?;
         Ok(Link::new(connection, sending, receiving, self.settings.silence_timeout))
     }
 
@@ -61,16 +63,16 @@ impl Dialler {
         let tls = self.identity.client_offering(key, &[CLIENT_ALPN_2, CLIENT_ALPN]);
         let (crypto, other_key) = tls.map_err(unreachable)?;
         let mut config = ClientConfig::new(Arc::new(crypto));
-        config.transport_config(Arc::new(quic::calling(Times {
+        config.transport_config(Arc::new(quic::client_config(Times {
             idle: self.settings.idle_timeout,
             keep_alive: Some(self.settings.keep_alive),
         })));
-        let socket = self.sockets.towards(address);
+        let socket = self.sockets.socket_for(address);
         let socket = socket.map_err(|error| unreachable(format!("no socket for {address}: {error}")))?;
         let connecting = socket.connect_with(config, address, SERVER_NAME).map_err(unreachable)?;
         connecting.await.map_err(|error| match other_key.get() {
-            Some(key) => Failure::OtherKey(address, *key),
-            None => failure(&error),
+            Some(key) => Failure::KeyMismatch(address, *key),
+            None => to_attempt_error(&error),
         })
     }
 
@@ -88,7 +90,7 @@ fn unreachable(reason: impl std::fmt::Display) -> Failure {
 }
 
 /// Converts the reason why a connection closed into an attempt error.
-pub(super) fn failure(error: &ConnectionError) -> Failure {
+pub(super) fn to_attempt_error(error: &ConnectionError) -> Failure {
     match (CloseCode::from_error(error), error) {
         (Some(CloseCode::Protocol), _) => {
             Failure::Protocol("the node reported a protocol violation by this client".to_owned())

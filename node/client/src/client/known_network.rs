@@ -16,16 +16,16 @@ use quipu_ledger::limits::{MAX_BLOCK_BYTES, MAX_RECEIPT_BYTES};
 use quipu_ledger::receipt::{Certification, Certified};
 use quipu_ledger::{codec, membership};
 
-use super::contacts::routes;
+use super::contacts::apply_contacts;
 use super::remote_node::Node;
 use super::router::Router;
 use crate::Contact;
 use crate::protocol::{Answer, AnyCall, Call, MEMBERSHIP_PROOF};
 
 /// Timeout for the membership proof. It is short because the node is not authenticated yet.
-const PROOF_WAIT: Duration = Duration::from_secs(5);
+const PROOF_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the membership block, which can be large. The request's own deadline also applies.
-const BLOCK_WAIT: Duration = Duration::from_secs(60);
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The genesis and the latest verified membership of a network, for [`super::Client::for_network`].
 ///
@@ -80,7 +80,7 @@ impl KnownNetwork {
     pub fn cached_in(mut self, dir: &Path) -> Self {
         let file = dir.join(format!("{}.membership", self.genesis.header().network));
         if let Some(block) = read_block(&file) {
-            self = self.trusting(block);
+            self = self.with_trusted_membership(block);
         }
         self.cache = Some(file);
         self
@@ -111,7 +111,7 @@ impl KnownNetwork {
 
     /// Starts from `block`, if that is a later membership block of this network.
     #[must_use]
-    pub fn trusting(mut self, block: Block) -> Self {
+    pub fn with_trusted_membership(mut self, block: Block) -> Self {
         let (header, known) = (block.header(), self.membership.header());
         if header.network == known.network && header.height > known.height && block.membership().is_some() {
             self.membership = block;
@@ -136,19 +136,19 @@ impl KnownNetwork {
         let seeds = self.contacts.iter().filter(is_seed);
         let seeds = seeds.map(|contact| Node::new(contact.endpoint(), Vec::new()));
         let members = listed.iter().filter(is_selected).map(Into::into).collect();
-        seeds.chain(routes(members, &self.contacts)).collect()
+        seeds.chain(apply_contacts(members, &self.contacts)).collect()
     }
 
     /// The request for a proof of the newest certified block, starting from the known membership.
-    pub(super) fn proof_call(&self) -> Call {
+    pub(super) fn proof_request(&self) -> Call {
         Call::Prove {
             id: MEMBERSHIP_PROOF,
             newest: true,
-            since: self.trust().map(|(height, _)| height),
+            since: self.trusted_checkpoint().map(|(height, _)| height),
         }
     }
 
-    fn trust(&self) -> Option<(Height, Hash)> {
+    fn trusted_checkpoint(&self) -> Option<(Height, Hash)> {
         let known = self.membership.id();
         (known.height > Height::ZERO).then_some((known.height, known.hash))
     }
@@ -158,14 +158,15 @@ impl KnownNetwork {
         let Answer::Proof { receipt } = answer else {
             return Err("the node sent no proof of that key".to_owned());
         };
-        let proof: Certification = codec::decode(receipt, MAX_RECEIPT_BYTES).map_err(|error| self.refusal(&error))?;
+        let proof: Certification =
+            codec::decode(receipt, MAX_RECEIPT_BYTES).map_err(|error| self.invalid_proof_message(&error))?;
         // A proof from the genesis would rely on keys that have since been replaced, perhaps because they leaked.
-        if self.trust().is_some() && proof.since.is_none() {
-            return Err(self.refusal(&"it does not start from the membership that this client knows"));
+        if self.trusted_checkpoint().is_some() && proof.since.is_none() {
+            return Err(self.invalid_proof_message(&"it does not start from the membership that this client knows"));
         }
         proof
-            .judge(&self.genesis, self.trust())
-            .map_err(|fault| self.refusal(&fault))
+            .verify(&self.genesis, self.trusted_checkpoint())
+            .map_err(|fault| self.invalid_proof_message(&fault))
     }
 
     /// Whether the network produces commit certificates.
@@ -179,9 +180,9 @@ impl KnownNetwork {
     ///
     /// # Errors
     /// Why the membership was not updated. The text becomes part of the error of a request that fails.
-    pub(super) async fn learn(&mut self, stranger: &Router) -> Result<(), String> {
+    pub(super) async fn update_membership(&mut self, stranger: &Router) -> Result<(), String> {
         let in_force = self
-            .verify(&ask(stranger, self.proof_call(), PROOF_WAIT).await?)?
+            .verify(&request_from(stranger, self.proof_request(), PROOF_TIMEOUT).await?)?
             .in_force;
         let had_report = self.reported.take().is_some();
         if in_force.height <= self.membership.header().height {
@@ -190,7 +191,7 @@ impl KnownNetwork {
                 .ok_or_else(|| "the node's chain contains no key change".to_owned());
         }
         let height = Some(in_force.height);
-        let block = match ask(stranger, Call::Block { height }, BLOCK_WAIT).await? {
+        let block = match request_from(stranger, Call::Block { height }, BLOCK_TIMEOUT).await? {
             Answer::Block { block: Some(block), .. } => Block::decode(&block).ok(),
             _ => None,
         };
@@ -204,7 +205,7 @@ impl KnownNetwork {
         Ok(())
     }
 
-    fn refusal(&self, fault: &dyn std::fmt::Display) -> String {
+    fn invalid_proof_message(&self, fault: &dyn std::fmt::Display) -> String {
         let text = format!("the node's proof of that key is not valid: {fault}");
         match self.cache.as_ref().filter(|file| file.exists()) {
             Some(file) => format!(
@@ -216,7 +217,7 @@ impl KnownNetwork {
     }
 }
 
-async fn ask(stranger: &Router, call: Call, wait: Duration) -> Result<Answer, String> {
+async fn request_from(stranger: &Router, call: Call, wait: Duration) -> Result<Answer, String> {
     let answer = stranger.call_first(&AnyCall::Base(call), wait).await;
     answer.map_err(|error| format!("the node sent no proof of that key: {error}"))
 }

@@ -128,9 +128,9 @@ impl Client {
         let mut at = options.at;
         loop {
             let limit = options.page_size(items.len());
-            let call = |consistency| scan_call(range, after.as_deref(), at, limit, consistency);
+            let call = |consistency| scan_request(range, after.as_deref(), at, limit, consistency);
             let resumed_at = at.filter(|_| after.is_some());
-            let answer = self.page(call, options.consistency, resumed_at, timeout).await?;
+            let answer = self.read_page(call, options.consistency, resumed_at, timeout).await?;
             let (entries, next, height) = match (answer, at) {
                 (Answer::Entries { entries, next, height }, _) => (entries, next.map(ByteBuf::into_vec), height),
                 (Answer::NotFound { height: executed }, Some(wanted)) => {
@@ -184,7 +184,7 @@ impl Client {
                 })
             };
             let resumed_at = pinned.filter(|_| after.is_some());
-            let answer = self.page(call, options.consistency, resumed_at, timeout).await?;
+            let answer = self.read_page(call, options.consistency, resumed_at, timeout).await?;
             let (mut versions, next, executed) = match answer {
                 Answer::Versions { versions, next, height } => (versions, next, height),
                 Answer::Unavailable(cause) => return Err(cause.into()),
@@ -211,18 +211,21 @@ impl Client {
 
     /// Requests one page. If a local read reaches a node that lags behind `resumed_at`, it is repeated as a
     /// linearizable read, for which that node catches up or another one responds.
-    async fn page(
+    async fn read_page(
         &self,
         call: impl Fn(Consistency) -> AnyCall,
         consistency: Consistency,
         resumed_at: Option<Height>,
         timeout: Duration,
     ) -> Result<Answer, ClientError> {
-        match self.run(Request::new(&call(consistency), None), timeout).await? {
+        match self
+            .run_request(Request::new(&call(consistency), None), timeout)
+            .await?
+        {
             Answer::NotFound { height } | Answer::Versions { height, .. }
                 if consistency == Consistency::Local && Some(height) < resumed_at =>
             {
-                self.run(Request::new(&call(Consistency::Linearizable), None), timeout)
+                self.run_request(Request::new(&call(Consistency::Linearizable), None), timeout)
                     .await
             }
             answer => Ok(answer),
@@ -231,7 +234,7 @@ impl Client {
 }
 
 /// The request for one page. A plain prefix scan uses [`RequestBody::Scan`], which every node understands.
-fn scan_call(
+fn scan_request(
     range: &KeyRange,
     after: Option<&[u8]>,
     at: Option<Height>,

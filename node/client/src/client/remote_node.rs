@@ -12,11 +12,11 @@ use quipu_crypto::key::PublicKey;
 use tokio::time::Instant;
 
 use super::connection::{Link, LinkError, Turn};
-use super::dial::{Dialler, failure};
+use super::dial::{Dialler, to_attempt_error};
 use super::throttle::Throttle;
 use crate::Endpoint;
 use crate::protocol::{Answer, AnyCall, CLIENT_ALPN_2, Call, CloseCode, RETRY_AFTER_MS, Rejection};
-use crate::transport::tls::protocol;
+use crate::transport::tls::negotiated_protocol;
 
 /// Why an attempt at one node got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,10 +29,10 @@ pub(crate) enum Failure {
     Protocol(String),
     /// The node at this address presented this key instead of the expected one.
     #[error("it has another key than expected, {1}")]
-    OtherKey(SocketAddr, PublicKey),
+    KeyMismatch(SocketAddr, PublicKey),
     /// The node is connected, but has sent no part of a response for this long.
     #[error("no response within {0:.1?}")]
-    Quiet(Duration),
+    TimedOut(Duration),
     /// The node could not be reached, or the connection was lost.
     #[error("{0}")]
     Unreachable(String),
@@ -43,15 +43,15 @@ pub(crate) enum Failure {
 pub(crate) struct Encoded {
     bytes: Vec<u8>,
     /// Whether it is a long poll, to which the request timeout does not apply.
-    patient: bool,
+    is_long_poll: bool,
     /// Whether it submits a transaction.
-    submits: bool,
+    is_submission: bool,
     /// Whether only a node that speaks `quipu-client/2` can decode it.
     is_extended: bool,
     /// What to do if too many requests to the node are in flight.
-    turn: Turn,
+    overload_policy: Turn,
     /// Multiplies the request timeout.
-    patience: u32,
+    timeout_multiplier: u32,
 }
 
 impl Encoded {
@@ -59,22 +59,22 @@ impl Encoded {
     pub(crate) fn new(call: &AnyCall, takes_busy: bool) -> Self {
         Self {
             bytes: call.encode(),
-            patient: call.waits(),
-            submits: matches!(call, AnyCall::Base(Call::Submit { .. })),
+            is_long_poll: call.is_long_poll(),
+            is_submission: matches!(call, AnyCall::Base(Call::Submit { .. })),
             is_extended: matches!(call, AnyCall::Extended(_)),
-            turn: match call {
+            overload_policy: match call {
                 // Leader discovery must not queue behind the requests that it would redirect.
-                AnyCall::Base(Call::Status) => Turn::Passes,
-                _ if takes_busy => Turn::Leaves,
-                _ => Turn::Waits,
+                AnyCall::Base(Call::Status) => Turn::Bypass,
+                _ if takes_busy => Turn::Reject,
+                _ => Turn::Wait,
             },
-            patience: 1,
+            timeout_multiplier: 1,
         }
     }
 
     /// Doubles the request timeout. Called after every node has been tried, because the response may simply be slow.
-    pub(crate) const fn wait_longer(&mut self) {
-        self.patience = self.patience.saturating_mul(2);
+    pub(crate) const fn double_timeout(&mut self) {
+        self.timeout_multiplier = self.timeout_multiplier.saturating_mul(2);
     }
 }
 
@@ -113,37 +113,38 @@ impl Node {
     ///
     /// While the node is overloaded, the throttle answers some submissions locally with *busy*.
     pub(crate) async fn call(&self, dialler: &Dialler, call: &Encoded, sent: &AtomicBool) -> Result<Answer, Failure> {
-        if !call.submits {
+        if !call.is_submission {
             return self.send(dialler, call, sent).await;
         }
-        if let Err(busy) = self.throttle.pass(Instant::now().into_std()) {
+        if let Err(busy) = self.throttle.try_acquire(Instant::now().into_std()) {
             return Ok(busy);
         }
         let answer = self.send(dialler, call, sent).await?;
-        self.throttle.answered(&answer, Instant::now().into_std());
+        self.throttle.on_response(&answer, Instant::now().into_std());
         Ok(answer)
     }
 
     async fn send(&self, dialler: &Dialler, call: &Encoded, sent: &AtomicBool) -> Result<Answer, Failure> {
-        let link = match self.live() {
+        let link = match self.open_connection() {
             Some(link) => link,
             // Boxed, so that the large connect future does not enlarge the future of every request.
             None => Box::pin(self.link(dialler)).await?,
         };
-        if call.is_extended && protocol(&link.connection).as_deref() != Some(CLIENT_ALPN_2) {
+        if call.is_extended && negotiated_protocol(&link.connection).as_deref() != Some(CLIENT_ALPN_2) {
             let detail = "it runs an older release, and this request needs quipu-client/2";
             return Err(Failure::Protocol(detail.to_owned()));
         }
-        let quiet = (!call.patient).then(|| dialler.settings.request_timeout.saturating_mul(call.patience));
-        match link.call(&call.bytes, call.turn, quiet, sent).await {
+        let quiet =
+            (!call.is_long_poll).then(|| dialler.settings.request_timeout.saturating_mul(call.timeout_multiplier));
+        match link.call(&call.bytes, call.overload_policy, quiet, sent).await {
             Ok(answer) => Ok(answer),
             Err(LinkError::Full) => Ok(Answer::Rejected(Rejection::Busy {
                 retry_after_ms: RETRY_AFTER_MS,
             })),
-            Err(LinkError::Quiet(quiet)) => Err(Failure::Quiet(quiet)),
-            Err(LinkError::Gone) => Err(match (link.broken(), link.connection.close_reason()) {
+            Err(LinkError::TimedOut(quiet)) => Err(Failure::TimedOut(quiet)),
+            Err(LinkError::Closed) => Err(match (link.protocol_error(), link.connection.close_reason()) {
                 (Some(detail), _) => Failure::Protocol(detail),
-                (None, Some(reason)) => failure(&reason),
+                (None, Some(reason)) => to_attempt_error(&reason),
                 (None, None) => Failure::Unreachable("the connection was closed".to_owned()),
             }),
         }
@@ -151,12 +152,12 @@ impl Node {
 
     /// Returns the open connection, or makes a new one.
     async fn link(&self, dialler: &Dialler) -> Result<Arc<Link>, Failure> {
-        if let Some(link) = self.live() {
+        if let Some(link) = self.open_connection() {
             return Ok(link);
         }
         let asked = Instant::now();
         let mut last = self.connecting.lock().await;
-        if let Some(link) = self.live() {
+        if let Some(link) = self.open_connection() {
             return Ok(link);
         }
         if let Some((when, failure)) = &*last
@@ -172,7 +173,7 @@ impl Node {
                 Ok(link)
             }
             Err(failure) => {
-                if let Failure::OtherKey(address, key) = failure {
+                if let Failure::KeyMismatch(address, key) = failure {
                     *self.other_key.lock().unwrap_or_else(PoisonError::into_inner) = Some((address, key));
                 }
                 *last = Some((Instant::now(), failure.clone()));
@@ -182,19 +183,20 @@ impl Node {
     }
 
     /// The milliseconds to wait, if the node is connected and the throttle would reject a submission now.
-    pub(crate) fn busy(&self) -> Option<u64> {
-        let refuses = self.throttle.refuses(Instant::now().into_std());
+    pub(crate) fn throttle_delay_ms(&self) -> Option<u64> {
+        let refuses = self.throttle.delay_ms(Instant::now().into_std());
         refuses.filter(|_| self.is_connected())
     }
 
     /// Bytes received on the open connection, or 0 if there is none.
     pub(crate) fn received_bytes(&self) -> u64 {
-        self.live().map_or(0, |link| link.connection.stats().udp_rx.bytes)
+        self.open_connection()
+            .map_or(0, |link| link.connection.stats().udp_rx.bytes)
     }
 
     /// Whether there is an open connection.
     pub(crate) fn is_connected(&self) -> bool {
-        self.live().is_some()
+        self.open_connection().is_some()
     }
 
     /// Connects if necessary, and returns whether the node is connected.
@@ -202,13 +204,13 @@ impl Node {
         self.link(dialler).await.is_ok()
     }
 
-    fn live(&self) -> Option<Arc<Link>> {
+    fn open_connection(&self) -> Option<Arc<Link>> {
         let link = self.link.read().unwrap_or_else(PoisonError::into_inner);
-        link.as_ref().filter(|link| !link.is_gone()).cloned()
+        link.as_ref().filter(|link| !link.is_closed()).cloned()
     }
 
     /// Drops this node's reference to its connection.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn disconnect(&self) {
         *self.link.write().unwrap_or_else(PoisonError::into_inner) = None;
     }
 }

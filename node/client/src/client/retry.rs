@@ -18,13 +18,13 @@ use crate::{ClientError, Endpoint};
 enum Note {
     Untried,
     /// The node is unreachable or did not respond.
-    Away(String),
+    Unreachable(String),
     /// The node presented an unexpected key.
-    OtherKey(String),
+    KeyMismatch(String),
     /// The node is reachable, but cannot serve the request now.
-    NotNow(String),
+    Unavailable(String),
     /// The client's key is not in the node's membership.
-    Stranger,
+    UnknownClientKey,
     /// The node and the client disagree about the protocol.
     Protocol(String),
     /// The node rejected a transaction that another node may have accepted.
@@ -35,11 +35,11 @@ enum Note {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     /// Return this response to the caller.
-    Answer(Answer),
+    Return(Answer),
     /// Try the next node.
-    Other,
+    TryNextNode,
     /// Retry the same node after this many milliseconds.
-    Same(u64),
+    RetryAfter(u64),
 }
 
 /// What the attempts of one request have shown so far.
@@ -49,11 +49,11 @@ pub(crate) struct Attempts<'a> {
     /// The transaction's id, if the request is a submission.
     transaction: Option<TransactionId>,
     /// Whether a node may have accepted the transaction.
-    taken: bool,
+    maybe_accepted: bool,
     /// The latest non-final response. It is returned if no node gives a better one.
     last: Option<Answer>,
     /// Whether a *busy* response is returned to the caller instead of being retried.
-    takes_busy: bool,
+    returns_busy: bool,
 }
 
 impl<'a> Attempts<'a> {
@@ -61,136 +61,136 @@ impl<'a> Attempts<'a> {
         Self {
             nodes: nodes.map(|node| (node, Note::Untried)).collect(),
             transaction,
-            taken: false,
+            maybe_accepted: false,
             last: None,
-            takes_busy: false,
+            returns_busy: false,
         }
     }
 
     /// Sets whether a *busy* response is returned to the caller. That applies only while no node may have accepted the
     /// transaction.
     #[must_use]
-    pub(crate) const fn taking_busy(mut self, takes_busy: bool) -> Self {
-        self.takes_busy = takes_busy;
+    pub(crate) const fn with_return_busy(mut self, takes_busy: bool) -> Self {
+        self.returns_busy = takes_busy;
         self
     }
 
     /// Whether the caller wants *busy* responses instead of retries.
-    pub(crate) const fn takes_busy(&self) -> bool {
-        self.takes_busy
+    pub(crate) const fn returns_busy(&self) -> bool {
+        self.returns_busy
     }
 
     /// Carries over from earlier attempts whether a node may have accepted the transaction (`taken`).
     #[must_use]
-    pub(crate) const fn continuing(mut self, taken: bool) -> Self {
-        self.taken = taken;
+    pub(crate) const fn with_maybe_accepted(mut self, taken: bool) -> Self {
+        self.maybe_accepted = taken;
         self
     }
 
     /// Whether a node may have accepted the transaction.
-    pub(crate) const fn is_taken(&self) -> bool {
-        self.taken
+    pub(crate) const fn is_maybe_accepted(&self) -> bool {
+        self.maybe_accepted
     }
 
     /// Records that the deadline interrupted an attempt at `node`. `sent` is whether the request had been sent, and
     /// `dns` is the error if the node's name has not been resolved.
-    pub(crate) fn cut(&mut self, node: usize, sent: bool, dns: Option<DnsError>) {
-        self.taken |= sent;
+    pub(crate) fn on_deadline(&mut self, node: usize, sent: bool, dns: Option<DnsError>) {
+        self.maybe_accepted |= sent;
         if self.nodes.get(node).is_some_and(|(_, note)| *note == Note::Untried) {
             let what = if sent { "no response" } else { "no connection" };
             let what = dns.map_or_else(|| format!("{what} before the deadline"), |dns| dns.to_string());
-            self.note(node, Note::Away(what));
+            self.set_node_state(node, Note::Unreachable(what));
         }
     }
 
     /// Appends `reason`, which says why the client could not follow a key rotation, to the error of each node that
     /// presented an unexpected key.
-    pub(crate) fn explain_other_keys(&mut self, reason: &str) {
+    pub(crate) fn explain_key_mismatches(&mut self, reason: &str) {
         for (_, note) in &mut self.nodes {
-            if let Note::OtherKey(detail) = note {
+            if let Note::KeyMismatch(detail) = note {
                 *detail = format!("{detail}, and {reason}");
             }
         }
     }
 
     /// Records the result of an attempt at `node` and decides what to do next. `sent` is whether the request was sent.
-    pub(crate) fn ended(&mut self, node: usize, sent: bool, result: Result<Answer, Failure>) -> Next {
+    pub(crate) fn on_attempt_result(&mut self, node: usize, sent: bool, result: Result<Answer, Failure>) -> Next {
         let failure = match result {
-            Ok(answer) => return self.answered(node, answer),
+            Ok(answer) => return self.on_response(node, answer),
             Err(failure) => failure,
         };
-        self.taken |= sent;
+        self.maybe_accepted |= sent;
         let note = match failure {
-            Failure::Closed(CloseCode::Stranger) => Note::Stranger,
+            Failure::Closed(CloseCode::Stranger) => Note::UnknownClientKey,
             Failure::Protocol(detail) => Note::Protocol(detail),
-            Failure::Closed(_) => Note::NotNow(failure.to_string()),
-            Failure::OtherKey(..) => Note::OtherKey(failure.to_string()),
-            Failure::Quiet(_) | Failure::Unreachable(_) => Note::Away(failure.to_string()),
+            Failure::Closed(_) => Note::Unavailable(failure.to_string()),
+            Failure::KeyMismatch(..) => Note::KeyMismatch(failure.to_string()),
+            Failure::TimedOut(_) | Failure::Unreachable(_) => Note::Unreachable(failure.to_string()),
         };
-        self.note(node, note);
-        Next::Other
+        self.set_node_state(node, note);
+        Next::TryNextNode
     }
 
-    fn answered(&mut self, node: usize, answer: Answer) -> Next {
+    fn on_response(&mut self, node: usize, answer: Answer) -> Next {
         match &answer {
             Answer::Rejected(Rejection::Busy { .. }) | Answer::Unavailable(Unavailable::Busy)
-                if self.takes_busy && !self.taken =>
+                if self.returns_busy && !self.maybe_accepted =>
             {
-                Next::Answer(answer)
+                Next::Return(answer)
             }
             Answer::Unavailable(reason) => {
                 // A node sends these two before it starts on the request. After any other, the effect is unknown.
-                self.taken |= !matches!(reason, Unavailable::Busy | Unavailable::DiskFull { .. });
+                self.maybe_accepted |= !matches!(reason, Unavailable::Busy | Unavailable::DiskFull { .. });
                 if matches!(reason, Unavailable::Invalid(_) | Unavailable::NotAllowed) && self.transaction.is_none() {
-                    return Next::Answer(answer);
+                    return Next::Return(answer);
                 }
-                self.note(node, Note::NotNow(reason.to_string()));
+                self.set_node_state(node, Note::Unavailable(reason.to_string()));
                 self.last = Some(answer);
-                Next::Other
+                Next::TryNextNode
             }
             Answer::Rejected(Rejection::Busy { retry_after_ms }) => {
                 let wait = *retry_after_ms;
-                self.note(node, Note::NotNow("busy".to_owned()));
+                self.set_node_state(node, Note::Unavailable("busy".to_owned()));
                 self.last = Some(answer);
-                Next::Same(wait)
+                Next::RetryAfter(wait)
             }
-            Answer::Rejected(rejection) if self.taken && !is_of_the_bytes(rejection) => {
-                self.note(node, Note::Rejected(Box::new(rejection.clone())));
-                Next::Other
+            Answer::Rejected(rejection) if self.maybe_accepted && !is_stateless_rejection(rejection) => {
+                self.set_node_state(node, Note::Rejected(Box::new(rejection.clone())));
+                Next::TryNextNode
             }
             Answer::Pending if self.transaction.is_some() => {
-                self.taken = true;
-                self.note(node, Note::NotNow("accepted, not executed yet".to_owned()));
+                self.maybe_accepted = true;
+                self.set_node_state(node, Note::Unavailable("accepted, not executed yet".to_owned()));
                 self.last = Some(answer);
-                Next::Other
+                Next::TryNextNode
             }
-            _ => Next::Answer(answer),
+            _ => Next::Return(answer),
         }
     }
 
     /// Whether retrying is pointless: at least one node has refused for a permanent reason, and all others have done
     /// the same, are unreachable or have an unexpected key. Called after each round over all nodes.
-    pub(crate) fn is_hopeless(&self) -> bool {
-        let final_word = |note: &Note| matches!(note, Note::Stranger | Note::Protocol(_) | Note::Rejected(_));
-        let no_hope = |note: &Note| final_word(note) || matches!(note, Note::Away(_) | Note::OtherKey(_));
+    pub(crate) fn should_give_up(&self) -> bool {
+        let final_word = |note: &Note| matches!(note, Note::UnknownClientKey | Note::Protocol(_) | Note::Rejected(_));
+        let no_hope = |note: &Note| final_word(note) || matches!(note, Note::Unreachable(_) | Note::KeyMismatch(_));
         self.nodes.iter().all(|(_, note)| no_hope(note)) && self.nodes.iter().any(|(_, note)| final_word(note))
     }
 
     /// The result for the caller when the deadline has passed or retrying is pointless.
     pub(crate) fn give_up(self, key: PublicKey) -> Result<Answer, ClientError> {
         if let Some(id) = self.transaction
-            && self.taken
+            && self.maybe_accepted
         {
             return match self.last {
                 Some(Answer::Pending) => Ok(Answer::Pending),
                 _ => Err(ClientError::Unresolved {
                     id,
                     rejection: self.rejection(),
-                    tried: self.tried(),
+                    tried: self.describe_attempts(),
                 }),
             };
         }
-        let refused = self.nodes.iter().find(|(_, note)| *note == Note::Stranger);
+        let refused = self.nodes.iter().find(|(_, note)| *note == Note::UnknownClientKey);
         if let Some((node, _)) = refused {
             return Err(ClientError::Refused {
                 node: node.name.clone(),
@@ -209,7 +209,9 @@ impl<'a> Attempts<'a> {
                 });
             }
         }
-        Err(ClientError::Unreachable { tried: self.tried() })
+        Err(ClientError::Unreachable {
+            tried: self.describe_attempts(),
+        })
     }
 
     fn rejection(&self) -> Option<Box<Rejection>> {
@@ -219,12 +221,12 @@ impl<'a> Attempts<'a> {
         })
     }
 
-    fn tried(&self) -> Vec<String> {
+    fn describe_attempts(&self) -> Vec<String> {
         let said = |(node, note): &(&Endpoint, Note)| {
             let what = match note {
                 Note::Untried => "not tried before the deadline".to_owned(),
-                Note::Away(detail) | Note::OtherKey(detail) | Note::NotNow(detail) => detail.clone(),
-                Note::Stranger => CloseCode::Stranger.meaning().to_owned(),
+                Note::Unreachable(detail) | Note::KeyMismatch(detail) | Note::Unavailable(detail) => detail.clone(),
+                Note::UnknownClientKey => CloseCode::Stranger.meaning().to_owned(),
                 Note::Protocol(detail) => format!("protocol error: {detail}"),
                 Note::Rejected(rejection) => rejection.to_string(),
             };
@@ -233,7 +235,7 @@ impl<'a> Attempts<'a> {
         self.nodes.iter().map(said).collect()
     }
 
-    fn note(&mut self, node: usize, note: Note) {
+    fn set_node_state(&mut self, node: usize, note: Note) {
         if let Some((_, last)) = self.nodes.get_mut(node) {
             *last = note;
         }
@@ -241,7 +243,7 @@ impl<'a> Attempts<'a> {
 }
 
 /// Whether the rejection depends only on the transaction's bytes, so that every node gives it whatever its state.
-const fn is_of_the_bytes(rejection: &Rejection) -> bool {
+const fn is_stateless_rejection(rejection: &Rejection) -> bool {
     matches!(
         rejection,
         Rejection::TooLarge { .. } | Rejection::Malformed(_) | Rejection::WrongNetwork { .. } | Rejection::BadSignature

@@ -20,19 +20,19 @@ use crate::transport::connect::jittered;
 use crate::transport::resolve::pending_error;
 
 /// Initial backoff after a round in which every node failed. It doubles with each round.
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
 /// Number of nodes that are dialled concurrently if the preferred node is not connected.
-const CANDIDATES: usize = 3;
+const DIAL_CANDIDATES: usize = 3;
 /// Delay between the starts of those connection attempts.
-const STAGGER: Duration = Duration::from_millis(75);
+const DIAL_STAGGER: Duration = Duration::from_millis(75);
 /// Upper limit of the backoff.
-const LAST_PAUSE: Duration = Duration::from_millis(400);
+const MAX_BACKOFF: Duration = Duration::from_millis(400);
 /// Delay between a failover and the search for the leader.
-const COME_BACK: Duration = Duration::from_secs(1);
+const LEADER_SEARCH_DELAY: Duration = Duration::from_secs(1);
 /// Deadline of the status request that finds the leader. It allows for overloaded nodes.
-const ASK_WHO_LEADS: Duration = Duration::from_secs(5);
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Replaces a deadline that would overflow `Instant`.
-const FOREVER: Duration = Duration::from_secs(365 * 24 * 3600);
+const FAR_FUTURE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The nodes of one membership, and the connections to them.
 #[derive(Debug)]
@@ -77,19 +77,21 @@ impl Router {
         let node = self.nodes.first();
         let node = node.ok_or_else(|| ClientError::Setup("the client has no nodes to connect to".to_owned()))?;
         let mut attempts = Attempts::new(std::iter::once(&node.endpoint), None);
-        let answer = self.at_one(node, call, &mut attempts, after(deadline), None).await;
+        let answer = self
+            .call_single_node(node, call, &mut attempts, instant_after(deadline), None)
+            .await;
         answer.or_else(|_| attempts.give_up(self.key))
     }
 
     /// Whether a request should stop to follow a key rotation: a node has presented an unexpected key, and the time
     /// `from` has been reached.
-    fn should_follow(&self, from: Option<Instant>) -> bool {
+    fn should_follow_key_rotation(&self, from: Option<Instant>) -> bool {
         let has = |node: &Node| node.other_key.lock().unwrap_or_else(PoisonError::into_inner).is_some();
         from.is_some_and(|from| from <= Instant::now()) && self.nodes.iter().any(has)
     }
 
     /// Returns and clears the addresses at which nodes presented an unexpected key, with those keys.
-    pub(super) fn take_other_keys(&self) -> Vec<(SocketAddr, PublicKey)> {
+    pub(super) fn take_key_mismatches(&self) -> Vec<(SocketAddr, PublicKey)> {
         let take = |node: &Node| node.other_key.lock().unwrap_or_else(PoisonError::into_inner).take();
         self.nodes.iter().filter_map(take).collect()
     }
@@ -98,24 +100,24 @@ impl Router {
     ///
     /// Only a failover changes the preferred node, not a success: many requests run concurrently, and a late response
     /// says nothing about which node is best now.
-    pub(super) async fn in_turn(
+    pub(super) async fn call_with_failover(
         &self,
         call: &AnyCall,
         attempts: &mut Attempts<'_>,
         until: Instant,
         follow_from: Option<Instant>,
     ) -> Result<Answer, Unanswered> {
-        let mut call = Encoded::new(call, attempts.takes_busy());
+        let mut call = Encoded::new(call, attempts.returns_busy());
         let mut was_quiet = false;
-        let mut pause = FIRST_PAUSE;
+        let mut pause = INITIAL_BACKOFF;
         let mut index = self.preferred.load(Ordering::Relaxed);
         if !self.nodes.get(index).is_none_or(Node::is_connected) {
-            let nearest = Box::pin(self.first(index, until)).await;
+            let nearest = Box::pin(self.connect_fastest(index, until)).await;
             if nearest != index {
-                self.leave(index, nearest);
+                self.fail_over(index, nearest);
             }
             index = nearest;
-            if self.should_follow(follow_from) {
+            if self.should_follow_key_rotation(follow_from) {
                 return Err(Unanswered::KeysChanged);
             }
         }
@@ -123,33 +125,35 @@ impl Router {
         loop {
             let node = self.nodes.get(index).or_else(|| self.nodes.first());
             let node = node.ok_or(Unanswered::GaveUp)?;
-            let (sent, result) = self.ask(node, &call, until).await;
+            let (sent, result) = self.attempt(node, &call, until).await;
             let Some(result) = result else {
-                attempts.cut(index, sent, pending_error(&node.endpoint.address));
+                attempts.on_deadline(index, sent, pending_error(&node.endpoint.address));
                 return Err(Unanswered::GaveUp);
             };
-            was_quiet |= matches!(result, Err(Failure::Quiet(_)));
-            match attempts.ended(index, sent, result) {
-                Next::Answer(answer) => return Ok(answer),
-                Next::Other if self.should_follow(follow_from) => return Err(Unanswered::KeysChanged),
-                Next::Same(wait) => rest(Duration::from_millis(wait).max(FIRST_PAUSE), until).await?,
-                Next::Other => {
+            was_quiet |= matches!(result, Err(Failure::TimedOut(_)));
+            match attempts.on_attempt_result(index, sent, result) {
+                Next::Return(answer) => return Ok(answer),
+                Next::TryNextNode if self.should_follow_key_rotation(follow_from) => {
+                    return Err(Unanswered::KeysChanged);
+                }
+                Next::RetryAfter(wait) => back_off(Duration::from_millis(wait).max(INITIAL_BACKOFF), until).await?,
+                Next::TryNextNode => {
                     let other = index
                         .saturating_add(1)
                         .checked_rem(self.nodes.len())
                         .unwrap_or_default();
-                    self.leave(index, other);
+                    self.fail_over(index, other);
                     index = other;
                     asked = asked.saturating_add(1);
                     if asked.is_multiple_of(self.nodes.len()) {
-                        if attempts.is_hopeless() {
+                        if attempts.should_give_up() {
                             return Err(Unanswered::GaveUp);
                         }
                         if std::mem::take(&mut was_quiet) {
-                            call.wait_longer();
+                            call.double_timeout();
                         }
-                        rest(pause, until).await?;
-                        pause = pause.saturating_mul(2).min(LAST_PAUSE);
+                        back_off(pause, until).await?;
+                        pause = pause.saturating_mul(2).min(MAX_BACKOFF);
                     }
                 }
             }
@@ -160,13 +164,13 @@ impl Router {
     /// succeed.
     ///
     /// A node that is down then costs [`DIAL_STAGGER`] instead of a whole connect timeout.
-    async fn first(&self, preferred: usize, until: Instant) -> usize {
-        let candidates = (preferred..self.nodes.len()).chain(0..preferred).take(CANDIDATES);
+    async fn connect_fastest(&self, preferred: usize, until: Instant) -> usize {
+        let candidates = (preferred..self.nodes.len()).chain(0..preferred).take(DIAL_CANDIDATES);
         let mut delay = Duration::ZERO;
         let mut dials: Vec<_> = candidates
             .map(|index| {
                 let (node, wait) = (self.nodes.get(index), delay);
-                delay = delay.saturating_add(STAGGER);
+                delay = delay.saturating_add(DIAL_STAGGER);
                 Box::pin(async move {
                     sleep(wait).await;
                     let made = node?.connect(&self.dialler).await;
@@ -192,7 +196,7 @@ impl Router {
     }
 
     /// Retries one node until it responds.
-    pub(super) async fn at_one(
+    pub(super) async fn call_single_node(
         &self,
         node: &Node,
         call: &AnyCall,
@@ -201,33 +205,35 @@ impl Router {
         follow_from: Option<Instant>,
     ) -> Result<Answer, Unanswered> {
         let mut call = Encoded::new(call, false);
-        let mut pause = FIRST_PAUSE;
+        let mut pause = INITIAL_BACKOFF;
         loop {
-            let (sent, result) = self.ask(node, &call, until).await;
+            let (sent, result) = self.attempt(node, &call, until).await;
             let failure = match result {
                 Some(Ok(answer)) => return Ok(answer),
                 Some(Err(failure)) => failure,
                 None => {
-                    attempts.cut(0, sent, pending_error(&node.endpoint.address));
+                    attempts.on_deadline(0, sent, pending_error(&node.endpoint.address));
                     return Err(Unanswered::GaveUp);
                 }
             };
             match failure {
-                Failure::OtherKey(..) if self.should_follow(follow_from) => return Err(Unanswered::KeysChanged),
-                Failure::Quiet(_) => call.wait_longer(),
+                Failure::KeyMismatch(..) if self.should_follow_key_rotation(follow_from) => {
+                    return Err(Unanswered::KeysChanged);
+                }
+                Failure::TimedOut(_) => call.double_timeout(),
                 _ => {}
             }
-            attempts.ended(0, sent, Err(failure));
-            if attempts.is_hopeless() {
+            attempts.on_attempt_result(0, sent, Err(failure));
+            if attempts.should_give_up() {
                 return Err(Unanswered::GaveUp);
             }
-            rest(pause, until).await?;
-            pause = pause.saturating_mul(2).min(LAST_PAUSE);
+            back_off(pause, until).await?;
+            pause = pause.saturating_mul(2).min(MAX_BACKOFF);
         }
     }
 
     /// Makes one attempt. Returns whether the request was sent, and the result, which is `None` if the deadline passed.
-    async fn ask(&self, node: &Node, call: &Encoded, until: Instant) -> (bool, Option<Result<Answer, Failure>>) {
+    async fn attempt(&self, node: &Node, call: &Encoded, until: Instant) -> (bool, Option<Result<Answer, Failure>>) {
         let sent = AtomicBool::new(false);
         let result = timeout_at(until, node.call(&self.dialler, call, &sent)).await.ok();
         (sent.load(Ordering::Relaxed), result)
@@ -235,7 +241,7 @@ impl Router {
 
     /// Makes `other` the preferred node if `index` still is. Of many concurrent failovers, only the first has an
     /// effect.
-    fn leave(&self, index: usize, other: usize) {
+    fn fail_over(&self, index: usize, other: usize) {
         let moved = self
             .preferred
             .compare_exchange(index, other, Ordering::Relaxed, Ordering::Relaxed);
@@ -253,7 +259,12 @@ impl Router {
     async fn return_to_leader(&self) -> Option<()> {
         let mut attempts = Attempts::new(self.nodes.iter().map(|node| &node.endpoint), None);
         let answer = self
-            .in_turn(&AnyCall::Base(Call::Status), &mut attempts, after(ASK_WHO_LEADS), None)
+            .call_with_failover(
+                &AnyCall::Base(Call::Status),
+                &mut attempts,
+                instant_after(LEADER_SEARCH_TIMEOUT),
+                None,
+            )
             .await
             .ok()?;
         let Answer::Status(status) = answer else { return None };
@@ -270,8 +281,8 @@ impl Router {
 ///
 /// Any node accepts transactions, but a follower validates each one only to forward it. If the clients of a busy or
 /// distant leader stayed on followers, the network would do that work twice.
-pub(super) async fn come_back(router: Weak<Router>) {
-    sleep(COME_BACK).await;
+pub(super) async fn return_to_leader_later(router: Weak<Router>) {
+    sleep(LEADER_SEARCH_DELAY).await;
     if let Some(router) = router.upgrade()
         && router.return_to_leader().await.is_none()
     {
@@ -280,15 +291,15 @@ pub(super) async fn come_back(router: Weak<Router>) {
 }
 
 /// The instant at which `deadline` from now expires.
-pub(super) fn after(deadline: Duration) -> Instant {
+pub(super) fn instant_after(deadline: Duration) -> Instant {
     let now = Instant::now();
     now.checked_add(deadline)
-        .or_else(|| now.checked_add(FOREVER))
+        .or_else(|| now.checked_add(FAR_FUTURE))
         .unwrap_or(now)
 }
 
 /// Sleeps for `pause` with jitter. Fails if the deadline comes first.
-async fn rest(pause: Duration, until: Instant) -> Result<(), Unanswered> {
+async fn back_off(pause: Duration, until: Instant) -> Result<(), Unanswered> {
     timeout_at(until, sleep(jittered(pause)))
         .await
         .map_err(|_| Unanswered::GaveUp)

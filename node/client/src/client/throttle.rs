@@ -15,15 +15,15 @@ use std::time::{Duration, Instant};
 use crate::protocol::{Answer, RETRY_AFTER_MS, Rejection};
 
 /// Throttling ends when the node has not responded with *busy* for this long.
-const CALM: Duration = Duration::from_secs(1);
+const COOLDOWN: Duration = Duration::from_secs(1);
 /// One in this many completions earns an extra credit.
-const GROWTH: u32 = 8;
+const EXTRA_CREDIT_EVERY: u32 = 8;
 /// Credits after the first *busy* response, which may have been a one-off.
-const FIRST_ROOM: u32 = 8;
+const INITIAL_CREDITS: u32 = 8;
 /// Maximum number of saved credits. Completions arrive in bursts, one for each block.
-const MOST_ROOM: u32 = 4_096;
+const MAX_CREDITS: u32 = 4_096;
 /// One submission is let through at this interval even without credits, in case responses were lost.
-const PROBE: Duration = Duration::from_millis(RETRY_AFTER_MS);
+const PROBE_INTERVAL: Duration = Duration::from_millis(RETRY_AFTER_MS);
 
 /// The throttle for one node. It holds `None` while the node is not overloaded.
 #[derive(Debug, Default)]
@@ -33,11 +33,11 @@ pub(super) struct Throttle(Mutex<Option<Busy>>);
 #[derive(Debug)]
 struct Busy {
     /// When the node last responded with *busy*.
-    refused: Instant,
+    last_busy: Instant,
     /// The retry delay that the node asked for.
     retry_after_ms: u64,
     /// How many submissions may be sent now.
-    room: u32,
+    credits: u32,
     /// Completions since the last extra credit; below [`EXTRA_CREDIT_EVERY`].
     finished: u32,
     /// When a submission was last let through without a credit.
@@ -46,17 +46,17 @@ struct Busy {
 
 impl Throttle {
     /// Takes permission to send one submission, or returns the *busy* response to give instead.
-    pub(super) fn pass(&self, now: Instant) -> Result<(), Answer> {
+    pub(super) fn try_acquire(&self, now: Instant) -> Result<(), Answer> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(busy) = &mut *state else { return Ok(()) };
-        if busy.refuses(now) {
+        if busy.should_reject(now) {
             let retry_after_ms = busy.retry_after_ms;
             return Err(Answer::Rejected(Rejection::Busy { retry_after_ms }));
         }
-        if busy.is_over(now) {
+        if busy.has_cooled_down(now) {
             *state = None;
-        } else if let Some(less) = busy.room.checked_sub(1) {
-            busy.room = less;
+        } else if let Some(less) = busy.credits.checked_sub(1) {
+            busy.credits = less;
         } else {
             busy.probed = now;
         }
@@ -64,54 +64,54 @@ impl Throttle {
     }
 
     /// The milliseconds to wait, if no submission may be sent now. Does not consume a credit.
-    pub(super) fn refuses(&self, now: Instant) -> Option<u64> {
+    pub(super) fn delay_ms(&self, now: Instant) -> Option<u64> {
         let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let busy = state.as_ref().filter(|busy| busy.refuses(now));
+        let busy = state.as_ref().filter(|busy| busy.should_reject(now));
         busy.map(|busy| busy.retry_after_ms)
     }
 
     /// Records the node's response to a submission.
-    pub(super) fn answered(&self, answer: &Answer, now: Instant) {
+    pub(super) fn on_response(&self, answer: &Answer, now: Instant) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match (answer, &mut *state) {
             (Answer::Rejected(Rejection::Busy { retry_after_ms }), Some(busy)) => {
-                busy.refused = now;
+                busy.last_busy = now;
                 busy.retry_after_ms = *retry_after_ms;
             }
             (Answer::Rejected(Rejection::Busy { retry_after_ms }), calm) => {
                 *calm = Some(Busy {
-                    refused: now,
+                    last_busy: now,
                     retry_after_ms: *retry_after_ms,
-                    room: FIRST_ROOM,
+                    credits: INITIAL_CREDITS,
                     finished: 0,
                     probed: now,
                 });
             }
-            (_, Some(busy)) => busy.finish(),
+            (_, Some(busy)) => busy.on_completion(),
             (_, None) => {}
         }
     }
 }
 
 impl Busy {
-    fn is_over(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.refused) >= CALM
+    fn has_cooled_down(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.last_busy) >= COOLDOWN
     }
 
-    fn refuses(&self, now: Instant) -> bool {
-        let probes = now.saturating_duration_since(self.probed) >= PROBE;
-        self.room == 0 && !probes && !self.is_over(now)
+    fn should_reject(&self, now: Instant) -> bool {
+        let probes = now.saturating_duration_since(self.probed) >= PROBE_INTERVAL;
+        self.credits == 0 && !probes && !self.has_cooled_down(now)
     }
 
     /// Adds a credit for a completed submission, and periodically an extra one.
-    fn finish(&mut self) {
+    fn on_completion(&mut self) {
         self.finished = self.finished.saturating_add(1);
         let mut room = 1_u32;
-        if self.finished >= GROWTH {
+        if self.finished >= EXTRA_CREDIT_EVERY {
             self.finished = 0;
             room = 2;
         }
-        self.room = self.room.saturating_add(room).min(MOST_ROOM);
+        self.credits = self.credits.saturating_add(room).min(MAX_CREDITS);
     }
 }
 
@@ -133,8 +133,8 @@ mod tests {
         let [mut sent, mut finished, mut refused] = [0, 0, 0];
         for now in (0..ms).map(|ms| begun + MS * ms) {
             for _ in 0..offered {
-                let refuses = throttle.refuses(now).is_some();
-                if throttle.pass(now).is_err() {
+                let refuses = throttle.delay_ms(now).is_some();
+                if throttle.try_acquire(now).is_err() {
                     assert!(refuses, "both say the same");
                     continue;
                 }
@@ -144,13 +144,13 @@ mod tests {
                     waiting.push_back(());
                 } else {
                     refused += 1;
-                    throttle.answered(&BUSY, now);
+                    throttle.on_response(&BUSY, now);
                 }
             }
             for _ in 0..rate.min(waiting.len()) {
                 waiting.pop_front();
                 finished += 1;
-                throttle.answered(&Answer::Pending, now);
+                throttle.on_response(&Answer::Pending, now);
             }
         }
         [sent, finished, refused]
@@ -171,12 +171,16 @@ mod tests {
     #[test]
     fn who_is_held_back_hears_what_the_node_said_and_is_let_through_when_it_is_calm_again() {
         let (throttle, begun) = (Throttle::default(), Instant::now());
-        throttle.answered(&BUSY, begun);
-        assert!((0..FIRST_ROOM).all(|_| throttle.pass(begun).is_ok()));
-        assert_eq!(throttle.pass(begun), Err(BUSY));
-        assert_eq!(throttle.pass(begun + PROBE), Ok(()), "one of them finds out");
-        assert_eq!(throttle.pass(begun + PROBE), Err(BUSY));
-        let later = begun + CALM;
-        assert!((0..1_000).all(|_| throttle.pass(later).is_ok()));
+        throttle.on_response(&BUSY, begun);
+        assert!((0..INITIAL_CREDITS).all(|_| throttle.try_acquire(begun).is_ok()));
+        assert_eq!(throttle.try_acquire(begun), Err(BUSY));
+        assert_eq!(
+            throttle.try_acquire(begun + PROBE_INTERVAL),
+            Ok(()),
+            "one of them finds out"
+        );
+        assert_eq!(throttle.try_acquire(begun + PROBE_INTERVAL), Err(BUSY));
+        let later = begun + COOLDOWN;
+        assert!((0..1_000).all(|_| throttle.try_acquire(later).is_ok()));
     }
 }

@@ -68,7 +68,7 @@ impl AnyCall {
     }
 
     /// Whether the request is a long poll.
-    pub const fn waits(&self) -> bool {
+    pub const fn is_long_poll(&self) -> bool {
         matches!(self, Self::Base(call) if call.waits())
     }
 }

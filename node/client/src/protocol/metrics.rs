@@ -69,7 +69,7 @@ impl TimesRead {
         for (index, count) in self.buckets.0.iter().enumerate() {
             seen = seen.saturating_add(*count);
             if seen >= wanted {
-                return highest(index);
+                return bucket_upper_bound(index);
             }
         }
         0
@@ -86,7 +86,7 @@ impl TimesRead {
 
 /// Returns the index of the bucket for a duration of `micros` microseconds.
 #[must_use]
-pub fn bucket(micros: u64) -> usize {
+pub fn bucket_index(micros: u64) -> usize {
     let octave = micros.checked_ilog2().unwrap_or(0);
     let Some(shift) = octave.checked_sub(SUB_BITS) else {
         return usize::try_from(micros).unwrap_or(0);
@@ -98,7 +98,7 @@ pub fn bucket(micros: u64) -> usize {
 
 /// Returns the inclusive upper bound of a bucket, in microseconds.
 #[must_use]
-pub fn highest(bucket: usize) -> u64 {
+pub fn bucket_upper_bound(bucket: usize) -> u64 {
     let bucket = u64::try_from(bucket).unwrap_or(u64::MAX);
     let per_octave = 1_u64 << SUB_BITS;
     let Some(shift) = (bucket >> SUB_BITS).checked_sub(1) else {

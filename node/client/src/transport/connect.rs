@@ -23,7 +23,7 @@ pub struct Sockets {
 
 impl Sockets {
     /// The socket that can reach `address`.
-    pub fn towards(&self, address: SocketAddr) -> io::Result<quinn::Endpoint> {
+    pub fn socket_for(&self, address: SocketAddr) -> io::Result<quinn::Endpoint> {
         let (slot, any) = match address {
             SocketAddr::V4(_) => (&self.ipv4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))),
             SocketAddr::V6(_) => (&self.ipv6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))),

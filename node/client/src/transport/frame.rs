@@ -40,7 +40,7 @@ pub enum FrameError {
 
 impl FrameError {
     /// Whether the other side violated the protocol, as opposed to disconnecting.
-    pub const fn is_protocol(&self) -> bool {
+    pub const fn is_protocol_violation(&self) -> bool {
         matches!(self, Self::TooLong { .. } | Self::Decode(_))
     }
 }
@@ -78,7 +78,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Like [`Self::next`]; calls `progress` whenever a further part of the frame has arrived, but not all of it.
     pub async fn next_with_progress(&mut self, progress: impl Fn()) -> Result<Option<Bytes>, FrameError> {
         loop {
-            if let Some(frame) = self.buffered()? {
+            if let Some(frame) = self.take_buffered_frame()? {
                 return Ok(Some(frame));
             }
             if !self.buffer.is_empty() {
@@ -98,7 +98,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Reads the next frame and decodes it. Only the canonical encoding is accepted.
-    pub async fn value<T: Serialize + DeserializeOwned>(&mut self) -> Result<Option<T>, FrameError> {
+    pub async fn next_value<T: Serialize + DeserializeOwned>(&mut self) -> Result<Option<T>, FrameError> {
         match self.next().await? {
             Some(frame) => Ok(Some(codec::decode(&frame, self.cap)?)),
             None => Ok(None),
@@ -110,7 +110,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.cap = cap;
     }
 
-    fn buffered(&mut self) -> Result<Option<Bytes>, FrameError> {
+    fn take_buffered_frame(&mut self) -> Result<Option<Bytes>, FrameError> {
         let Some(length) = self.buffer.first_chunk::<LENGTH_BYTES>() else {
             return Ok(None);
         };

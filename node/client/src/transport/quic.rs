@@ -21,7 +21,7 @@ pub const PEER_WINDOW: u32 = 9 * 1024 * 1024;
 /// Receive window of a client's connection to this node, in bytes.
 pub const CLIENT_WINDOW: u32 = 1024 * 1024;
 /// Receive window of a connection whose key is not authorised yet, in bytes.
-const STRANGER_WINDOW: u32 = 16 * 1024;
+const UNAUTHORISED_WINDOW: u32 = 16 * 1024;
 /// Limit on unacknowledged bytes per connection. It exceeds two stream windows, so that streams do not block each
 /// other.
 const SEND_WINDOW: u64 = 10 * 1024 * 1024;
@@ -34,17 +34,17 @@ const INITIAL_WINDOW: u64 = 64 * 1024;
 /// quinn passes up to [`MAX_GSO_SEGMENTS`] packets to the kernel as one segmented datagram (GSO). The kernel rejects a
 /// datagram above the UDP size limit, and quinn mistakes that for an oversized probe and drops it silently. With jumbo
 /// packets of 8,900 bytes, a burst could therefore stall a connection for seconds.
-const LARGEST_PACKET: u16 = 6_500;
+const MAX_PACKET_BYTES: u16 = 6_500;
 /// `MAX_TRANSMIT_SEGMENTS` of quinn 0.11.
-const PACKETS_AT_ONCE: u32 = 10;
+const MAX_GSO_SEGMENTS: u32 = 10;
 /// Requested size of the socket's receive buffer, in bytes.
 const RECEIVE_BUFFER: usize = 4 * 1024 * 1024;
 /// Maximum payload of a UDP datagram over IPv4, in bytes.
-const LONGEST_DATAGRAM: u32 = 65_507;
+const MAX_DATAGRAM_BYTES: u32 = 65_507;
 /// Maximum number of streams that a peer may open on a connection: control and log, or bulk.
 pub const PEER_STREAMS: u8 = 2;
 
-const _: () = assert!(PACKETS_AT_ONCE * (LARGEST_PACKET as u32) < LONGEST_DATAGRAM);
+const _: () = assert!(MAX_GSO_SEGMENTS * (MAX_PACKET_BYTES as u32) < MAX_DATAGRAM_BYTES);
 const _: () = assert!(2 * STREAM_WINDOW < PEER_WINDOW);
 const _: () = assert!(2 * (STREAM_WINDOW as u64) < SEND_WINDOW);
 
@@ -59,7 +59,7 @@ pub struct Times {
 
 fn base(times: Times) -> TransportConfig {
     let mut mtu = MtuDiscoveryConfig::default();
-    mtu.upper_bound(LARGEST_PACKET);
+    mtu.upper_bound(MAX_PACKET_BYTES);
     let mut congestion = CubicConfig::default();
     congestion.initial_window(INITIAL_WINDOW);
     let mut config = TransportConfig::default();
@@ -78,14 +78,14 @@ fn base(times: Times) -> TransportConfig {
 }
 
 /// The parameters of accepted connections: no streams and a small window, until the key is authorised.
-pub fn accepting(times: Times) -> TransportConfig {
+pub fn accept_config(times: Times) -> TransportConfig {
     let mut config = base(times);
-    config.receive_window(VarInt::from_u32(STRANGER_WINDOW));
+    config.receive_window(VarInt::from_u32(UNAUTHORISED_WINDOW));
     config
 }
 
 /// The parameters of connections that this node dials to a peer.
-pub fn dialling(times: Times) -> TransportConfig {
+pub fn dial_config(times: Times) -> TransportConfig {
     let mut config = base(times);
     config
         .receive_window(VarInt::from_u32(PEER_WINDOW))
@@ -94,20 +94,20 @@ pub fn dialling(times: Times) -> TransportConfig {
 }
 
 /// The parameters of a client's connection to a node. Responses arrive on the client's own stream.
-pub fn calling(times: Times) -> TransportConfig {
+pub fn client_config(times: Times) -> TransportConfig {
     let mut config = base(times);
     config.receive_window(VarInt::from_u32(PEER_WINDOW));
     config
 }
 
 /// Lets an accepted peer open its streams.
-pub fn welcome_peer(connection: &quinn::Connection) {
+pub fn allow_peer_streams(connection: &quinn::Connection) {
     connection.set_receive_window(VarInt::from_u32(PEER_WINDOW));
     connection.set_max_concurrent_uni_streams(VarInt::from(PEER_STREAMS));
 }
 
 /// Lets an accepted client open its stream.
-pub fn welcome_client(connection: &quinn::Connection) {
+pub fn allow_client_stream(connection: &quinn::Connection) {
     connection.set_receive_window(VarInt::from_u32(CLIENT_WINDOW));
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(1));
 }
@@ -122,14 +122,14 @@ pub fn endpoint(secret: &SecretKey) -> EndpointConfig {
     let reset = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, derived.as_ref());
     let mut config = EndpointConfig::new(Arc::new(reset));
     config.cid_generator(|| Box::new(RandomIds));
-    large_packets(&mut config);
+    allow_large_packets(&mut config);
     config
 }
 
 /// The endpoint parameters of a client.
 pub fn client_endpoint() -> EndpointConfig {
     let mut config = EndpointConfig::default();
-    large_packets(&mut config);
+    allow_large_packets(&mut config);
     config
 }
 
@@ -159,8 +159,8 @@ pub fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket.into())
 }
 
-fn large_packets(config: &mut EndpointConfig) {
-    if let Err(error) = config.max_udp_payload_size(LARGEST_PACKET) {
+fn allow_large_packets(config: &mut EndpointConfig) {
+    if let Err(error) = config.max_udp_payload_size(MAX_PACKET_BYTES) {
         tracing::debug!(%error, "keeping the default packet size");
     }
 }

@@ -94,7 +94,7 @@ impl Name {
         })
     }
 
-    fn answered(&mut self, answer: std::io::Result<Vec<SocketAddr>>) {
+    fn on_answer(&mut self, answer: std::io::Result<Vec<SocketAddr>>) {
         self.asked_at = None;
         match answer {
             Ok(addresses) if addresses.is_empty() => self.error = Some("it has no address".to_owned()),
@@ -125,10 +125,10 @@ fn refresh(name: &str, literal: Option<SocketAddr>) -> watch::Receiver<Name> {
         // Not a blocking task of the runtime: shutting the runtime down would wait for the resolver.
         let spawned = std::thread::Builder::new().name("dns".to_owned()).spawn(move || {
             let answer = name.to_socket_addrs().map(|found| found.take(MAX_ADDRESSES).collect());
-            result.send_modify(|known| known.answered(answer));
+            result.send_modify(|known| known.on_answer(answer));
         });
         if let Err(error) = spawned {
-            known.send_modify(|known| known.answered(Err(error)));
+            known.send_modify(|known| known.on_answer(Err(error)));
         }
     }
     known.subscribe()

@@ -115,7 +115,7 @@ pub fn proven_key(connection: &quinn::Connection) -> Option<PublicKey> {
 }
 
 /// The protocol that both sides agreed on.
-pub fn protocol(connection: &quinn::Connection) -> Option<Vec<u8>> {
+pub fn negotiated_protocol(connection: &quinn::Connection) -> Option<Vec<u8>> {
     let data = connection.handshake_data()?.downcast::<HandshakeData>().ok()?;
     data.protocol
 }

@@ -23,13 +23,13 @@ use crate::telemetry::status::SharedStatus;
 use crate::validation::signature_cache::VerifiedMemory;
 
 /// The event loop is considered stuck after this long without an iteration. It normally runs at least every 10 ms.
-const STUCK: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The node is not ready if it takes longer than this to execute up to the leader's commit height.
-pub const LAG: Duration = Duration::from_secs(2);
+pub const MAX_READY_LAG: Duration = Duration::from_secs(2);
 /// The chain's time is reported as ahead beyond this: twice what a follower accepts from a leader.
 pub const CHAIN_AHEAD_WARNING_MS: u64 = 2 * MAX_TIME_AHEAD_MS;
 /// How long the result of the lag check is reused.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+const READINESS_CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// Handles to an active node's components, for health checks and metrics.
 #[derive(Clone)]
@@ -80,12 +80,12 @@ struct Inner {
     /// Unset while the node is starting.
     running: OnceLock<Running>,
     /// The time and result of the last lag check.
-    told: Mutex<Option<(Instant, Result<(), Failing>)>>,
+    last_lag_check: Mutex<Option<(Instant, Result<(), Failing>)>>,
 }
 
 impl Health {
     /// Marks startup as complete. Later calls have no effect.
-    pub fn takes_part(&self, running: Running) {
+    pub fn set_running(&self, running: Running) {
         let _first = self.0.running.set(running);
     }
 
@@ -100,8 +100,8 @@ impl Health {
     /// # Errors
     /// If the event loop is stuck, so that the node needs a restart.
     pub fn alive(&self) -> Result<(), Failing> {
-        let stuck = self.running().map(|running| running.status.since_turn());
-        stuck.filter(|since| *since >= STUCK).map_or(Ok(()), |since| {
+        let stuck = self.running().map(|running| running.status.since_last_tick());
+        stuck.filter(|since| *since >= STALL_TIMEOUT).map_or(Ok(()), |since| {
             let text = format!("the event loop has made no progress for {} s", since.as_secs());
             Err(Failing::new("loop", text))
         })
@@ -147,21 +147,21 @@ impl Health {
         if !membership.nodes.iter().any(|node| node.slot == status.slot) {
             return Err(Failing::new("membership", "this node is not a member of the network"));
         }
-        standing(&status)?;
-        let mut told = self.0.told.lock().await;
+        check_status(&status)?;
+        let mut told = self.0.last_lag_check.lock().await;
         if let Some((when, answer)) = &*told
-            && when.elapsed() < ASK_AGAIN
+            && when.elapsed() < READINESS_CACHE_TTL
         {
             return answer.clone();
         }
-        let answer = keeps_up(&running.events).await;
+        let answer = check_lag(&running.events).await;
         *told = Some((Instant::now(), answer.clone()));
         answer
     }
 }
 
 /// Checks the node's status for a full disk or a missing leader.
-fn standing(status: &NodeStatus) -> Result<(), Failing> {
+fn check_status(status: &NodeStatus) -> Result<(), Failing> {
     if status.disk.full {
         let (free, floor) = (status.disk.free >> 20, status.disk.floor >> 20);
         let text = format!("the store's disk has {free} MiB free, less than the minimum of {floor} MiB");
@@ -178,7 +178,7 @@ fn standing(status: &NodeStatus) -> Result<(), Failing> {
 }
 
 /// Checks that the node executes up to the leader's current commit height within [`MAX_READY_LAG`].
-async fn keeps_up(events: &Sender<RunEvent>) -> Result<(), Failing> {
+async fn check_lag(events: &Sender<RunEvent>) -> Result<(), Failing> {
     let (answer, answered) = oneshot::channel();
     if events.try_send(RunEvent::Read(answer)).is_err() {
         return Err(Failing::new(
@@ -186,14 +186,14 @@ async fn keeps_up(events: &Sender<RunEvent>) -> Result<(), Failing> {
             "the event loop is not accepting events at the moment",
         ));
     }
-    match tokio::time::timeout(LAG, answered).await {
+    match tokio::time::timeout(MAX_READY_LAG, answered).await {
         Ok(Ok(true)) => Ok(()),
         Ok(Ok(false)) => Err(Failing::new("leader", "the leader did not confirm its commit height")),
         Ok(Err(_)) => Err(Failing::new("loop", "the node is shutting down")),
         Err(_) => {
             let text = format!(
                 "blocks committed {} s ago have not been executed on this node yet",
-                LAG.as_secs()
+                MAX_READY_LAG.as_secs()
             );
             Err(Failing::new("lag", text))
         }

@@ -13,7 +13,7 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
-use quipu_client::protocol::metrics::{TimesRead, highest};
+use quipu_client::protocol::metrics::{TimesRead, bucket_upper_bound};
 
 pub use self::catalogue::CATALOGUE;
 use self::sample::Reading;
@@ -22,7 +22,7 @@ use super::health::{Failing, Health};
 /// The HTTP content type of the metrics response.
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// The number of finite histogram buckets. Their upper bounds start at 128 microseconds and double.
-const BOUNDS: u32 = 18;
+const BUCKET_COUNT: u32 = 18;
 const FIRST_BOUND_MICROS: u64 = 128;
 
 /// The Prometheus type of a metric.
@@ -71,13 +71,13 @@ struct Sample {
 
 #[derive(Debug)]
 enum Value {
-    Whole(u64),
-    Real(f64),
-    Times(TimesRead),
+    Integer(u64),
+    Float(f64),
+    Histogram(TimesRead),
 }
 
 /// Samples all metrics and encodes them as OpenMetrics text.
-pub(super) fn write(health: &Health, ready: &Result<(), Failing>) -> Result<String, fmt::Error> {
+pub(super) fn render(health: &Health, ready: &Result<(), Failing>) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(Reading::now(health, ready)));
     let mut text = String::new();
@@ -115,11 +115,11 @@ impl Collector for Reading {
 
 fn write_value(encoder: &mut MetricEncoder<'_>, kind: Kind, value: &Value) -> Result<(), fmt::Error> {
     match (kind, value) {
-        (Kind::Counter, Value::Whole(value)) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
-        (Kind::Counter, Value::Real(value)) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
-        (_, Value::Whole(value)) => encoder.encode_gauge(value),
-        (_, Value::Real(value)) => encoder.encode_gauge(value),
-        (_, Value::Times(times)) => {
+        (Kind::Counter, Value::Integer(value)) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
+        (Kind::Counter, Value::Float(value)) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
+        (_, Value::Integer(value)) => encoder.encode_gauge(value),
+        (_, Value::Float(value)) => encoder.encode_gauge(value),
+        (_, Value::Histogram(times)) => {
             let buckets = buckets(times);
             encoder.encode_histogram::<NoLabelSet>(seconds(times.nanos), times.count, &buckets, None)
         }
@@ -130,10 +130,10 @@ fn write_value(encoder: &mut MetricEncoder<'_>, kind: Kind, value: &Value) -> Re
 fn buckets(times: &TimesRead) -> Vec<(f64, u64)> {
     let mut counts = times.buckets.as_slice().iter().enumerate().peekable();
     let mut buckets = Vec::new();
-    for doubled in 0..BOUNDS {
+    for doubled in 0..BUCKET_COUNT {
         let bound = FIRST_BOUND_MICROS << doubled;
         let mut count = 0_u64;
-        while let Some((_, more)) = counts.next_if(|(index, _)| highest(*index) < bound) {
+        while let Some((_, more)) = counts.next_if(|(index, _)| bucket_upper_bound(*index) < bound) {
             count = count.saturating_add(*more);
         }
         buckets.push((seconds(bound.saturating_mul(1_000)), count));

@@ -18,17 +18,17 @@ impl Supervised {
     #[must_use]
     pub fn begin(health: Health) -> Self {
         let patience = sd_notify::watchdog_enabled();
-        Self(patience.map(|patience| tokio::spawn(feed(health, patience.checked_div(3).unwrap_or(patience)))))
+        Self(patience.map(|patience| tokio::spawn(feed_watchdog(health, patience.checked_div(3).unwrap_or(patience)))))
     }
 
     /// Reports that the node called `name` has finished starting.
     pub fn ready(&self, name: &str) {
-        tell(&[NotifyState::Ready, NotifyState::Status(&format!("{name} is running"))]);
+        notify(&[NotifyState::Ready, NotifyState::Status(&format!("{name} is running"))]);
     }
 
     /// Reports that the node has begun to shut down.
-    pub fn stops(&self) {
-        tell(&[NotifyState::Stopping]);
+    pub fn stopping(&self) {
+        notify(&[NotifyState::Stopping]);
     }
 }
 
@@ -40,12 +40,12 @@ impl Drop for Supervised {
     }
 }
 
-async fn feed(health: Health, every: Duration) {
+async fn feed_watchdog(health: Health, every: Duration) {
     let mut beat = tokio::time::interval(every.max(Duration::from_millis(10)));
     loop {
         beat.tick().await;
         match health.alive() {
-            Ok(()) => tell(&[NotifyState::Watchdog]),
+            Ok(()) => notify(&[NotifyState::Watchdog]),
             Err(failing) => tracing::error!(
                 reason = failing.reason,
                 "liveness check failed; withholding the systemd watchdog keep-alive"
@@ -54,7 +54,7 @@ async fn feed(health: Health, every: Duration) {
     }
 }
 
-fn tell(state: &[NotifyState<'_>]) {
+fn notify(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
         tracing::warn!(%error, "cannot notify systemd");
     }

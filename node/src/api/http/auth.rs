@@ -26,15 +26,15 @@ use super::routes::explorer;
 use crate::config::http::Settings;
 
 /// The name of the session cookie.
-pub(super) const COOKIE: &str = "quipu_session";
+pub(super) const SESSION_COOKIE: &str = "quipu_session";
 /// The lifetime of a login session.
-const SESSION: Duration = Duration::from_secs(12 * 3600);
+const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// Maximum number of sessions. The oldest is evicted first.
 const MAX_SESSIONS: usize = 1024;
 /// Maximum number of session cookies that are checked in one request.
 const MAX_SESSION_COOKIES: usize = 8;
 /// Security headers for every response. Pages may load resources only from this node, and cannot be framed.
-const HEADERS: [(HeaderName, &str); 6] = [
+const SECURITY_HEADERS: [(HeaderName, &str); 6] = [
     (
         header::CONTENT_SECURITY_POLICY,
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -79,14 +79,14 @@ impl Guard {
     }
 
     /// Checks the `Host` and `Origin` headers.
-    fn check_page(&self, request: &Parts) -> Result<(), Problem> {
+    fn check_host_and_origin(&self, request: &Parts) -> Result<(), Problem> {
         let mut named = request.headers.get_all(header::HOST).iter();
         let host = match (request.uri.authority(), named.next(), named.next()) {
             (Some(authority), _, None) => authority.as_str(),
             (None, Some(host), None) => host.to_str().unwrap_or_default(),
             _ => return Err(Problem::invalid("the request must have exactly one Host header")),
         };
-        if !self.is_called(host) {
+        if !self.is_allowed_host(host) {
             return Err(Problem::new(
                 WRONG_HOST,
                 format!("'{host}' is not an allowed host name for this node"),
@@ -116,7 +116,7 @@ impl Guard {
             // DNS rebinding fails here, because the proxy has no certificate for the foreign name.
             Some(("https", authority)) => authority.eq_ignore_ascii_case(host) || same_origin,
             Some(("http", authority)) if !self.has_tls => {
-                authority.eq_ignore_ascii_case(host) || (same_origin && self.is_called(authority))
+                authority.eq_ignore_ascii_case(host) || (same_origin && self.is_allowed_host(authority))
             }
             _ => false,
         }
@@ -124,7 +124,7 @@ impl Guard {
 
     /// Whether `host` is an IP address, `localhost` or a configured name. Any other name could be rebound to this node
     /// by its owner.
-    fn is_called(&self, host: &str) -> bool {
+    fn is_allowed_host(&self, host: &str) -> bool {
         let name = match host.rsplit_once(':') {
             Some((name, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => name,
             _ => host,
@@ -140,30 +140,30 @@ impl Guard {
         if let Some(grant) = self.credentials.anonymous() {
             return Ok(grant);
         }
-        match bearer(headers)? {
-            Some(token) => self.holder(token).map(|(_, grant)| grant),
+        match bearer_token(headers)? {
+            Some(token) => self.authenticate_token(token).map(|(_, grant)| grant),
             None => self
                 .find_session(headers)
                 .ok_or_else(|| Problem::new(UNAUTHORISED, "the request has no token or valid session")),
         }
     }
 
-    fn holder(&self, token: &[u8]) -> Result<(String, Grant), Problem> {
+    fn authenticate_token(&self, token: &[u8]) -> Result<(String, Grant), Problem> {
         self.credentials.find(&fingerprint(token)).ok_or_else(unknown_token)
     }
 
     /// Authorises a write on a listener where reads are public, and returns the caller's name for the log.
     ///
     /// The caller needs a valid token, or must connect from loopback and pass the Host and Origin checks.
-    pub(crate) fn may_change(&self, visitor: Visitor, request: &Parts) -> Result<String, Problem> {
-        if let Some(token) = bearer(&request.headers)? {
-            return self.holder(token).map(|(name, _)| name);
+    pub(crate) fn authorise_write(&self, visitor: Visitor, request: &Parts) -> Result<String, Problem> {
+        if let Some(token) = bearer_token(&request.headers)? {
+            return self.authenticate_token(token).map(|(name, _)| name);
         }
         if !visitor.address().is_loopback() {
             let text = "without a token, only programs on the node's own machine may change this";
             return Err(Problem::new(UNAUTHORISED, text));
         }
-        self.check_page(request)
+        self.check_host_and_origin(request)
             .map(|()| "a program on this machine".to_owned())
     }
 
@@ -180,17 +180,23 @@ impl Guard {
         if self.credentials.anonymous().is_some() {
             return Ok(None);
         }
-        let (_, grant) = self.holder(token)?;
+        let (_, grant) = self.authenticate_token(token)?;
         let drawn = random::bytes::<32>().map_err(|error| Problem::new(INTERNAL, error.to_string()))?;
         let secret = hex::encode(drawn);
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         sessions.truncate(MAX_SESSIONS.saturating_sub(1));
         sessions.push_front(Session {
             cookie: fingerprint(secret.as_bytes()),
-            expires: Instant::now().checked_add(SESSION).unwrap_or_else(Instant::now),
+            expires: Instant::now()
+                .checked_add(SESSION_LIFETIME)
+                .unwrap_or_else(Instant::now),
             grant,
         });
-        Ok(Some(self.cookie(&secret, SESSION.as_secs(), headers)))
+        Ok(Some(self.set_cookie_value(
+            &secret,
+            SESSION_LIFETIME.as_secs(),
+            headers,
+        )))
     }
 
     /// Ends the caller's session, and returns the `Set-Cookie` value that deletes its cookie.
@@ -198,12 +204,12 @@ impl Guard {
         let shown = session_cookies(headers);
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         sessions.retain(|session| !shown.contains(&session.cookie));
-        self.cookie("", 0, headers)
+        self.set_cookie_value("", 0, headers)
     }
 
     /// The cookie has no `Path`, so browsers limit it to the directory of `/login` (RFC 6265, section 5.1.4). Behind a
     /// proxy, that is the node's sub-path.
-    fn cookie(&self, secret: &str, seconds: u64, headers: &HeaderMap) -> String {
+    fn set_cookie_value(&self, secret: &str, seconds: u64, headers: &HeaderMap) -> String {
         // These headers need no trust: they only restrict the cookie of the caller that sends them.
         let is_https = |name| {
             headers
@@ -212,12 +218,12 @@ impl Guard {
         };
         let is_secure = self.has_tls || is_https("origin") || is_https("x-forwarded-proto");
         let secure = if is_secure { "; Secure" } else { "" };
-        format!("{COOKIE}={secret}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}")
+        format!("{SESSION_COOKIE}={secret}; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}")
     }
 }
 
 /// The bearer token in the `Authorization` header, if that header is present.
-fn bearer(headers: &HeaderMap) -> Result<Option<&[u8]>, Problem> {
+fn bearer_token(headers: &HeaderMap) -> Result<Option<&[u8]>, Problem> {
     let Some(shown) = headers.get(header::AUTHORIZATION) else {
         return Ok(None);
     };
@@ -245,21 +251,29 @@ fn session_cookies(headers: &HeaderMap) -> Vec<Fingerprint> {
     let cookies = headers.get_all(header::COOKIE).iter();
     let cookies = cookies.flat_map(|cookies| cookies.as_bytes().split(|byte| *byte == b';'));
     cookies
-        .filter_map(|cookie| cookie.trim_ascii().strip_prefix(COOKIE.as_bytes())?.strip_prefix(b"="))
+        .filter_map(|cookie| {
+            cookie
+                .trim_ascii()
+                .strip_prefix(SESSION_COOKIE.as_bytes())?
+                .strip_prefix(b"=")
+        })
         .take(MAX_SESSION_COOKIES)
         .map(fingerprint)
         .collect()
 }
 
 /// Middleware for every request: applies the rate limit and the Host and Origin checks, and adds the security headers.
-pub(super) async fn every(State(api): State<Api>, visitor: Visitor, request: Request, next: Next) -> Response {
+pub(super) async fn check_request(State(api): State<Api>, visitor: Visitor, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
-    let checked = api.visitors.count(visitor).and_then(|()| api.guard.check_page(&parts));
+    let checked = api
+        .limits
+        .check_rate(visitor)
+        .and_then(|()| api.access.check_host_and_origin(&parts));
     let mut response = match checked {
         Ok(()) => next.run(Request::from_parts(parts, body)).await,
         Err(problem) => problem.into_response(),
     };
-    for (name, value) in HEADERS {
+    for (name, value) in SECURITY_HEADERS {
         response
             .headers_mut()
             .entry(name)
@@ -269,8 +283,8 @@ pub(super) async fn every(State(api): State<Api>, visitor: Visitor, request: Req
 }
 
 /// Middleware for the routes that serve ledger data: requires a token or a session, if the listener uses tokens.
-pub(super) async fn members(State(api): State<Api>, mut request: Request, next: Next) -> Response {
-    match api.guard.check_token(request.headers()) {
+pub(super) async fn require_token(State(api): State<Api>, mut request: Request, next: Next) -> Response {
+    match api.access.check_token(request.headers()) {
         Ok(grant) => {
             request.extensions_mut().insert(grant);
             next.run(request).await
@@ -309,7 +323,7 @@ mod tests {
 
     #[test]
     fn a_name_that_nobody_allowed_is_refused() {
-        let status = |host: &str| guard().check_page(&request(&[(header::HOST, host)])).is_ok();
+        let status = |host: &str| guard().check_host_and_origin(&request(&[(header::HOST, host)])).is_ok();
         for host in [
             "127.0.0.1:7400",
             "localhost:1",
@@ -329,16 +343,16 @@ mod tests {
         ] {
             assert!(!status(host), "{host}");
         }
-        assert!(guard().check_page(&request(&[])).is_err());
+        assert!(guard().check_host_and_origin(&request(&[])).is_err());
         let twice = [(header::HOST, "localhost"), (header::HOST, "localhost")];
-        assert!(guard().check_page(&request(&twice)).is_err());
+        assert!(guard().check_host_and_origin(&request(&twice)).is_err());
     }
 
     #[test]
     fn pages_of_other_sites_are_refused_but_for_those_that_are_listed() {
         let from = |origin: &str| {
             let headers = [(header::HOST, "localhost:7400"), (header::ORIGIN, origin)];
-            guard().check_page(&request(&headers)).is_ok()
+            guard().check_host_and_origin(&request(&headers)).is_ok()
         };
         assert!(from("http://localhost:7400") && from("https://app.example.org"));
         assert!(from("https://localhost:7400"), "a proxy has terminated TLS");
@@ -358,7 +372,7 @@ mod tests {
         let from = |origin: &str, site: &str| {
             let site = (HeaderName::from_static("sec-fetch-site"), site);
             let headers = [(header::HOST, "127.0.0.1:7400"), (header::ORIGIN, origin), site];
-            guard().check_page(&request(&headers)).is_ok()
+            guard().check_host_and_origin(&request(&headers)).is_ok()
         };
         assert!(from("http://localhost:8080", "same-origin"));
         assert!(!from("http://localhost:8080", "same-site") && !from("http://rebound.example", "same-origin"));
@@ -376,8 +390,8 @@ mod tests {
         assert!(guard.log_in(b"wrong", &HeaderMap::new()).is_err());
         let cookie = guard.log_in(b"secret", &HeaderMap::new()).unwrap().unwrap();
         let cookie = cookie.split(';').next().unwrap();
-        assert!(shows(header::COOKIE, &format!("a=b; {COOKIE}=other; {cookie}")));
-        assert!(!shows(header::COOKIE, &format!("{COOKIE}=")));
+        assert!(shows(header::COOKIE, &format!("a=b; {SESSION_COOKIE}=other; {cookie}")));
+        assert!(!shows(header::COOKIE, &format!("{SESSION_COOKIE}=")));
         guard.log_out(&request(&[(header::COOKIE, cookie)]).headers);
         assert!(!shows(header::COOKIE, cookie));
     }
@@ -387,7 +401,7 @@ mod tests {
         let guard = guard();
         let who = |from: &str, headers: &[(HeaderName, &str)]| {
             let visitor = Visitor::from(from.parse::<IpAddr>().unwrap());
-            guard.may_change(visitor, &request(headers)).ok()
+            guard.authorise_write(visitor, &request(headers)).ok()
         };
         let named = |from: &str, host: &str| who(from, &[(header::HOST, host)]).is_some();
         for here in ["127.0.0.1", "::1", "::ffff:127.0.0.1"] {

@@ -24,7 +24,7 @@ use super::problem::Problem;
 use crate::api::service::ClientService;
 
 /// Capacity of the cache. Most requests are for the newest few blocks.
-const REMEMBERED: usize = 16;
+const CACHED_BLOCKS: usize = 16;
 
 /// An LRU cache of decoded, executed blocks.
 pub(super) struct Chain {
@@ -45,7 +45,7 @@ pub(super) struct Seen {
     /// The Merkle tree over the block's items, built on first use.
     tree: OnceLock<merkle::Tree>,
     /// The event JSON of each transaction, serialised on first use.
-    told: Vec<EventJson>,
+    event_json: Vec<EventJson>,
 }
 
 /// The JSON of a transaction event, for each value of its `certified` field.
@@ -194,20 +194,20 @@ impl Chain {
 
     /// Returns a block through the cache, or `None` if this node has not executed it.
     pub(super) fn block(&self, height: Height) -> Result<Option<Arc<Seen>>, Problem> {
-        if let Some(seen) = self.remembered(height) {
+        if let Some(seen) = self.get_cached(height) {
             return Ok(Some(seen));
         }
-        let Some(seen) = self.read(height)?.map(Arc::new) else {
+        let Some(seen) = self.read_uncached(height)?.map(Arc::new) else {
             return Ok(None);
         };
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        recent.truncate(REMEMBERED.saturating_sub(1));
+        recent.truncate(CACHED_BLOCKS.saturating_sub(1));
         recent.push_front(Arc::clone(&seen));
         Ok(Some(seen))
     }
 
     /// Like [`Self::block`], but bypasses the cache, so that a long read does not evict the newest blocks.
-    pub(super) fn read(&self, height: Height) -> Result<Option<Seen>, Unavailable> {
+    pub(super) fn read_uncached(&self, height: Height) -> Result<Option<Seen>, Unavailable> {
         let Some((block, outcomes)) = self.service.executed_block(height)? else {
             return Ok(None);
         };
@@ -222,7 +222,7 @@ impl Chain {
         let (cached, mut covered) = *cache();
         // Every subscriber asks this for every block, so the header is read only if it can change the answer.
         if covered < height && height < newest && cached != newest {
-            let Some(header) = self.service.look(|| self.service.store.header(newest))? else {
+            let Some(header) = self.service.read_store(|| self.service.store.header(newest))? else {
                 return Ok(false);
             };
             covered = header.executed.height;
@@ -231,7 +231,7 @@ impl Chain {
         Ok(height <= covered)
     }
 
-    fn remembered(&self, height: Height) -> Option<Arc<Seen>> {
+    fn get_cached(&self, height: Height) -> Option<Arc<Seen>> {
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         let place = recent.iter().position(|seen| seen.height() == height)?;
         let seen = recent.remove(place)?;
@@ -248,7 +248,7 @@ impl Seen {
             outcomes,
             members,
             tree: OnceLock::new(),
-            told,
+            event_json: told,
         }
     }
 
@@ -339,7 +339,7 @@ impl Seen {
     }
 
     /// Like [`Self::transaction`], with the Merkle path.
-    pub(super) fn proven(&self, position: usize, certified: bool) -> Option<Transaction> {
+    pub(super) fn transaction_with_proof(&self, position: usize, certified: bool) -> Option<Transaction> {
         let tree = self
             .tree
             .get_or_init(|| merkle::Tree::new(self.block.body().items.leaves()));
@@ -353,8 +353,8 @@ impl Seen {
     }
 
     /// The event JSON of the transaction at `position`. It is serialised once for all subscribers.
-    pub(super) fn told(&self, position: usize, certified: bool) -> &[u8] {
-        self.told.get(position).map_or(&[], |told| {
+    pub(super) fn event_json(&self, position: usize, certified: bool) -> &[u8] {
+        self.event_json.get(position).map_or(&[], |told| {
             let json = if certified { &told.certified } else { &told.uncertified };
             json.get_or_init(|| {
                 let transaction = self.transaction(position, certified);

@@ -8,7 +8,7 @@ use futures_util::StreamExt as _;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use super::problem::{Problem, SLOW, TOO_LARGE, WRONG_TYPE};
+use super::problem::{Problem, SLOW_REQUEST, TOO_LARGE, WRONG_MEDIA_TYPE};
 use super::rate_limit::Room;
 
 /// Maximum time between two bytes of the body. A slow upload may take longer in total.
@@ -27,7 +27,7 @@ pub(super) enum Kind {
 }
 
 /// Parses the `Content-Type` header, and rejects unsupported types.
-pub(super) fn kind(headers: &HeaderMap) -> Result<Kind, Problem> {
+pub(super) fn body_format(headers: &HeaderMap) -> Result<Kind, Problem> {
     let named = headers
         .get(header::CONTENT_TYPE)
         .map(|kind| kind.to_str().unwrap_or("?"));
@@ -37,14 +37,17 @@ pub(super) fn kind(headers: &HeaderMap) -> Result<Kind, Problem> {
         Some("application/octet-stream") => Ok(Kind::Bytes),
         _ => {
             let named = named.unwrap_or("missing");
-            Err(Problem::new(WRONG_TYPE, format!("the Content-Type header is {named}")))
+            Err(Problem::new(
+                WRONG_MEDIA_TYPE,
+                format!("the Content-Type header is {named}"),
+            ))
         }
     }
 }
 
 /// Reads a body of at most `most` bytes. The reservation `room` grows as bytes arrive, so a slow sender holds little.
 pub(super) async fn read(body: Body, most: usize, room: &mut Room) -> Result<Vec<u8>, Problem> {
-    read_with(body, most, |bytes| room.hold(bytes)).await
+    read_with(body, most, |bytes| room.resize(bytes)).await
 }
 
 /// Reads a body of at most `most` bytes. `reserve` is called with each length that the body grows to.
@@ -53,7 +56,12 @@ pub(crate) async fn read_with(
     most: usize,
     mut reserve: impl FnMut(usize) -> Result<(), Problem>,
 ) -> Result<Vec<u8>, Problem> {
-    let stalled = |_| Problem::new(SLOW, format!("no byte of the body arrived for {IDLE_TIMEOUT:?}"));
+    let stalled = |_| {
+        Problem::new(
+            SLOW_REQUEST,
+            format!("no byte of the body arrived for {IDLE_TIMEOUT:?}"),
+        )
+    };
     let mut stream = body.into_data_stream();
     let (mut read, begun) = (Vec::new(), Instant::now());
     while let Some(piece) = timeout(IDLE_TIMEOUT, stream.next()).await.map_err(stalled)? {
@@ -64,7 +72,10 @@ pub(crate) async fn read_with(
         }
         let earned = TIME_PER_BYTE.saturating_mul(u32::try_from(length).unwrap_or(u32::MAX));
         if begun.elapsed() > GRACE.saturating_add(earned) {
-            return Err(Problem::new(SLOW, "the body arrives at less than 1 kB a second"));
+            return Err(Problem::new(
+                SLOW_REQUEST,
+                "the body arrives at less than 1 kB a second",
+            ));
         }
         reserve(length)?;
         read.extend_from_slice(&piece);

@@ -30,10 +30,10 @@ struct Signer {
 
 /// The first certificate of an executed block at or above `height`.
 pub(super) fn first_covering(api: &Api, height: Height) -> Result<Option<CertifiedBy>, Unavailable> {
-    let Some(certificate) = api.service.look(|| read_first(&api.service.store, height))? else {
+    let Some(certificate) = api.service.read_store(|| read_first(&api.service.store, height))? else {
         return Ok(None);
     };
-    let electorate = api.chain.memberships.get(certificate.membership)?.electorate();
+    let electorate = api.blocks.memberships.get(certificate.membership)?.electorate();
     let voters = certificate
         .signatures
         .iter()

@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-use super::{HttpError, acceptor};
+use super::{HttpError, load_tls_acceptor};
 use crate::config::http::{Settings, Token};
 
 /// A listener's current certificate and tokens. Clones share them.
@@ -39,7 +39,11 @@ impl Grant {
 
 impl Credentials {
     pub(crate) fn load(dir: &Path, settings: &Settings) -> Result<Self, HttpError> {
-        let tls = settings.tls.as_ref().map(|tls| acceptor(dir, tls)).transpose()?;
+        let tls = settings
+            .tls
+            .as_ref()
+            .map(|tls| load_tls_acceptor(dir, tls))
+            .transpose()?;
         let credentials = Self(Arc::new(RwLock::new(Current {
             tls: None,
             tokens: Vec::new(),
@@ -65,7 +69,7 @@ impl Credentials {
     }
 
     /// Whether the listener requires a token and has none.
-    pub(crate) fn refuses_everyone(&self) -> bool {
+    pub(crate) fn is_locked_out(&self) -> bool {
         let current = self.read();
         current.anonymous.is_none() && current.tokens.is_empty()
     }

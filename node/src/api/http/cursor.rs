@@ -22,10 +22,10 @@ pub(super) struct Cursor<P> {
 
 impl<P> Cursor<P> {
     /// Takes both parameters from the query. `read` parses the position.
-    pub(super) fn take(asked: &mut Asked, read: impl Fn(&[u8]) -> Option<P>) -> Result<Self, Problem> {
-        let at = asked.parameter("at")?;
+    pub(super) fn from_params(asked: &mut Asked, read: impl Fn(&[u8]) -> Option<P>) -> Result<Self, Problem> {
+        let at = asked.take_parsed("at")?;
         let invalid = || Problem::invalid("'after' must be the `next` of the previous page");
-        let after = asked.bytes("after")?;
+        let after = asked.take_bytes("after")?;
         let after = after.map(|after| parse(&after, read).ok_or_else(invalid));
         let (after, pinned) = after.transpose()?.unzip();
         Ok(Self {
@@ -47,7 +47,7 @@ impl<P> Cursor<P> {
     /// The consistency to read with. The previous page may come from a node that is ahead of this one. A linearizable
     /// read then waits until this node has caught up, or fails with an error that sends the client to another node.
     pub(super) fn consistency(&self, api: &Api, requested: Consistency) -> Consistency {
-        if self.after.is_some() && self.at > Some(api.executed()) {
+        if self.after.is_some() && self.at > Some(api.executed_height()) {
             Consistency::Linearizable
         } else {
             requested

@@ -11,16 +11,16 @@ use super::params::Asked;
 use super::problem::{NOT_CERTIFIED, Problem};
 
 /// How long a request waits for a fresh certified block. The leader adds at most one such block a second.
-const WAIT: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(100);
+const FRESH_BLOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The largest `max_age`: a year, in seconds.
-const GREATEST_AGE: u32 = 31_536_000;
+const MAX_AGE_LIMIT: u32 = 31_536_000;
 
 /// Removes and validates the `max_age` parameter.
-pub(super) fn max_age(asked: &mut Asked) -> Result<Option<u32>, Problem> {
-    match asked.parameter("max_age")? {
-        Some(age) if age > GREATEST_AGE => Err(Problem::invalid(format!(
-            "'max_age' must be 0 to {GREATEST_AGE} seconds"
+pub(super) fn take_max_age(asked: &mut Asked) -> Result<Option<u32>, Problem> {
+    match asked.take_parsed("max_age")? {
+        Some(age) if age > MAX_AGE_LIMIT => Err(Problem::invalid(format!(
+            "'max_age' must be 0 to {MAX_AGE_LIMIT} seconds"
         ))),
         age => Ok(age),
     }
@@ -33,24 +33,24 @@ impl Api {
         let now = self.service.status.time();
         let not_before = TimeMs(now.get().saturating_sub(age_ms));
         let begun = Instant::now();
-        while self.service.look(|| self.service.store.certified_time())? < Some(not_before) {
-            if begun.elapsed() >= WAIT {
+        while self.service.read_store(|| self.service.store.certified_time())? < Some(not_before) {
+            if begun.elapsed() >= FRESH_BLOCK_TIMEOUT {
                 let detail = format!("the network has certified no block in the last {max_age} s");
-                return Err(Problem::new(NOT_CERTIFIED, detail).again(1000));
+                return Err(Problem::new(NOT_CERTIFIED, detail).with_retry_after(1000));
             }
             // The leader adds a block to settle whether a transaction that expires at this time can still arrive.
             let lookup = Call::Lookup {
                 id: TransactionId(Hash::ZERO),
                 expires_at: Some(now),
             };
-            match self.service.answer(lookup).await {
+            match self.service.handle_request(lookup).await {
                 // A node that lacks old blocks returns this when the new block exists and only its certificate is
                 // missing.
                 Answer::Unavailable(Unavailable::NotKnownHere { .. }) => {}
                 Answer::Unavailable(unavailable) => return Err(unavailable.into()),
                 _ => {}
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -13,9 +13,9 @@ use tokio::sync::Mutex;
 use crate::api::service::ClientService;
 
 /// The number of newest blocks that can be found by hash.
-pub(super) const REMEMBERED: u64 = 100_000;
+pub(super) const INDEXED_BLOCKS: u64 = 100_000;
 /// The number of hashes that are read before the task yields.
-const STRIDE: u64 = 1000;
+const READ_BATCH: u64 = 1000;
 
 /// Finds the newest blocks by hash.
 #[derive(Default)]
@@ -38,24 +38,24 @@ impl Hashes {
     ) -> Result<Option<Height>, Unavailable> {
         let mut run = self.0.lock().await;
         let end = newest.get().saturating_add(1);
-        run.begin_at(end.saturating_sub(REMEMBERED));
+        run.evict_below(end.saturating_sub(INDEXED_BLOCKS));
         while run.end() < end {
-            let heights = run.end()..end.min(run.end().saturating_add(STRIDE));
+            let heights = run.end()..end.min(run.end().saturating_add(READ_BATCH));
             let read = |height| Ok(service.store.block_id(Height(height))?.map(|id| id.hash));
-            let Some(read) = service.look(|| heights.map(read).collect::<Result<Option<Vec<_>>, _>>())? else {
+            let Some(read) = service.read_store(|| heights.map(read).collect::<Result<Option<Vec<_>>, _>>())? else {
                 break;
             };
             run.hashes.extend(read);
             tokio::task::yield_now().await;
         }
         let place = run.hashes.iter().position(|known| *known == hash);
-        Ok(place.map(|place| Height(run.first.saturating_add(length(place)))))
+        Ok(place.map(|place| Height(run.first.saturating_add(to_u64(place)))))
     }
 }
 
 impl Run {
     /// Evicts the hashes below height `first`.
-    fn begin_at(&mut self, first: u64) {
+    fn evict_below(&mut self, first: u64) {
         while self.first < first && self.hashes.pop_front().is_some() {
             self.first = self.first.saturating_add(1);
         }
@@ -63,11 +63,11 @@ impl Run {
     }
 
     fn end(&self) -> u64 {
-        self.first.saturating_add(length(self.hashes.len()))
+        self.first.saturating_add(to_u64(self.hashes.len()))
     }
 }
 
-fn length(length: usize) -> u64 {
+fn to_u64(length: usize) -> u64 {
     u64::try_from(length).unwrap_or(u64::MAX)
 }
 
@@ -79,14 +79,14 @@ mod tests {
     fn the_run_goes_with_the_chain_and_has_no_gap() {
         let mut run = Run::default();
         run.hashes.extend((0..10).map(|byte| Hash::from_bytes([byte; 32])));
-        run.begin_at(4);
+        run.evict_below(4);
         assert_eq!(
             (run.first, run.end(), run.hashes[0]),
             (4, 10, Hash::from_bytes([4; 32]))
         );
-        run.begin_at(3);
+        run.evict_below(3);
         assert_eq!((run.first, run.end()), (4, 10), "what is forgotten stays so");
-        run.begin_at(500);
+        run.evict_below(500);
         assert_eq!((run.first, run.end()), (500, 500));
     }
 }

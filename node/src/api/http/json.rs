@@ -143,12 +143,12 @@ impl From<Version> for Place {
 }
 
 /// Formats a version as `HEIGHT.POSITION`, as in the `after` and `next` of a history.
-pub(super) fn place_word(version: Version) -> impl Display {
+pub(super) fn format_version(version: Version) -> impl Display {
     format!("{}.{}", version.height, version.position)
 }
 
 /// Parses `HEIGHT.POSITION`.
-pub(super) fn read_place(word: &[u8]) -> Option<Version> {
+pub(super) fn parse_version(word: &[u8]) -> Option<Version> {
     let (height, position) = str::from_utf8(word).ok()?.split_once('.')?;
     Some(Version {
         height: height.parse().ok()?,

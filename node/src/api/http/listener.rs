@@ -31,22 +31,22 @@ use super::rate_limit::{Seat, Visitor, Visitors};
 use crate::config::Proxy;
 
 /// How long a TLS handshake may take.
-const HANDSHAKE_WAIT: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the head of a request may take, and how long an idle connection is kept.
-const HEAD_WAIT: Duration = Duration::from_secs(15);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum size of a request head, in bytes.
-const HEAD_BYTES: usize = 32 * 1024;
+const MAX_HEAD_BYTES: usize = 32 * 1024;
 /// Maximum number of headers in a request.
 const MAX_HEADERS: usize = 64;
 /// A client that reads nothing of its response for this long is disconnected.
-const WRITE_WAIT: Duration = Duration::from_secs(20);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum unsent bytes in a socket. Without a limit, Linux reports a socket as writable only after a third of its
 /// buffer of several megabytes has drained, and a client that reads slowly would look stalled.
-const UNSENT_BYTES: u32 = 32 * 1024;
+const MAX_UNSENT_BYTES: u32 = 32 * 1024;
 /// How long shutdown waits for responses in progress.
-const DRAIN_WAIT: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delay after `accept` fails, for example because the process is out of file descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The routes, credentials and limits of a listener.
 pub(crate) struct Site {
@@ -67,34 +67,40 @@ pub(crate) async fn serve(listener: TcpListener, site: Site, mut stop: watch::Re
         };
         match accepted {
             Ok((stream, from)) => {
-                let Some(seat) = site.visitors.connect(Visitor::from(from.ip())) else {
+                let Some(seat) = site.visitors.acquire_connection(Visitor::from(from.ip())) else {
                     tracing::debug!(%from, "connection limit reached; connection rejected");
                     continue;
                 };
-                tokio::spawn(begin(stream, from, seat, Arc::clone(&site), connections.watcher()));
+                tokio::spawn(on_connection(
+                    stream,
+                    from,
+                    seat,
+                    Arc::clone(&site),
+                    connections.watcher(),
+                ));
             }
             Err(error) => {
                 tracing::warn!(%error, "could not accept a connection");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
     drop(listener);
-    let _whoever_is_slow_is_cut_off = timeout(DRAIN_WAIT, connections.shutdown()).await;
+    let _whoever_is_slow_is_cut_off = timeout(DRAIN_TIMEOUT, connections.shutdown()).await;
 }
 
-async fn begin(stream: TcpStream, from: SocketAddr, seat: Seat, site: Arc<Site>, watcher: Watcher) {
+async fn on_connection(stream: TcpStream, from: SocketAddr, seat: Seat, site: Arc<Site>, watcher: Watcher) {
     // Responses are written whole, so Nagle's algorithm would only add latency.
     let _as_fast_as_it_goes = stream.set_nodelay(true);
-    let _best_effort = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES);
+    let _best_effort = SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
     // The timeout wraps the socket below TLS, so that every byte that the socket accepts counts as progress.
     let mut stream = TimeoutStream::new(stream);
-    stream.set_write_timeout(Some(WRITE_WAIT));
+    stream.set_write_timeout(Some(WRITE_TIMEOUT));
     let stream = Box::pin(stream);
     let ended = match site.credentials.tls() {
-        None => talk(stream, from.ip(), seat, site, watcher).await,
-        Some(tls) => match timeout(HANDSHAKE_WAIT, tls.accept(stream)).await {
-            Ok(Ok(stream)) => talk(stream, from.ip(), seat, site, watcher).await,
+        None => serve_requests(stream, from.ip(), seat, site, watcher).await,
+        Some(tls) => match timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
+            Ok(Ok(stream)) => serve_requests(stream, from.ip(), seat, site, watcher).await,
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("the TLS handshake timed out".to_owned()),
         },
@@ -104,7 +110,7 @@ async fn begin(stream: TcpStream, from: SocketAddr, seat: Seat, site: Arc<Site>,
     }
 }
 
-async fn talk(
+async fn serve_requests(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     peer: IpAddr,
     seat: Seat,
@@ -113,7 +119,7 @@ async fn talk(
 ) -> Result<(), String> {
     let seat = Mutex::new(seat);
     let service = service_fn(move |request: Request<Incoming>| {
-        let visitor = Visitor::from(site.proxy.client(peer, request.headers()));
+        let visitor = Visitor::from(site.proxy.client_address(peer, request.headers()));
         // A trusted proxy's connection counts against the client that is using it.
         let seated = seat.lock().unwrap_or_else(PoisonError::into_inner).transfer(visitor);
         let router = site.router.clone();
@@ -128,8 +134,8 @@ async fn talk(
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_WAIT)
-        .max_buf_size(HEAD_BYTES)
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_buf_size(MAX_HEAD_BYTES)
         .max_headers(MAX_HEADERS)
         .serve_connection(TokioIo::new(stream), service);
     watcher.watch(connection).await.map_err(|error| error.to_string())

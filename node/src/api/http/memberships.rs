@@ -34,7 +34,7 @@ impl Memberships {
         if let Some((_, membership)) = lock().iter().find(|(cached, _)| *cached == height) {
             return Ok(Arc::clone(membership));
         }
-        let block = self.service.look(|| self.service.store.block(height))?;
+        let block = self.service.read_store(|| self.service.store.block(height))?;
         let membership = block.as_ref().and_then(Block::membership).cloned().map(Arc::new);
         let membership = membership.ok_or_else(|| Unavailable::Store(format!("block {height} has no membership")))?;
         let mut cached = lock();

@@ -15,7 +15,7 @@ use super::problem::Problem;
 use super::routes::{blocks, events, history, login, network, search, state, transactions};
 
 /// Error responses of every route.
-const EVERYWHERE: [(&str, &str); 6] = [
+const COMMON_ERRORS: [(&str, &str); 6] = [
     ("400", "The request is not valid"),
     ("403", "The origin is not allowed, or the sender lacks permission"),
     ("421", "The Host header is not allowed"),
@@ -25,14 +25,14 @@ const EVERYWHERE: [(&str, &str); 6] = [
 ];
 
 /// Error responses of the routes that take a body.
-const OF_BODIES: [(&str, &str); 3] = [
+const BODY_ERRORS: [(&str, &str); 3] = [
     ("408", "The request did not arrive in time"),
     ("413", "The request is too large"),
     ("415", "The Content-Type is missing or not supported"),
 ];
 
 /// Error responses of the routes that require a token.
-const OF_MEMBERS: [(&str, &str); 1] = [("401", "The token is missing or unknown")];
+const AUTH_ERRORS: [(&str, &str); 1] = [("401", "The token is missing or unknown")];
 
 #[derive(OpenApi)]
 #[openapi(
@@ -64,18 +64,18 @@ impl Modify for Refusals {
         let components = document.components.get_or_insert_default();
         let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).build();
         components.add_security_scheme("token", SecurityScheme::Http(token));
-        let cookie = ApiKey::Cookie(ApiKeyValue::new(super::auth::COOKIE));
+        let cookie = ApiKey::Cookie(ApiKeyValue::new(super::auth::SESSION_COOKIE));
         components.add_security_scheme("session", SecurityScheme::ApiKey(cookie));
         for (path, item) in &mut document.paths.paths {
-            let of_members: &[_] = if path.starts_with("/v1/") { &OF_MEMBERS } else { &[] };
+            let of_members: &[_] = if path.starts_with("/v1/") { &AUTH_ERRORS } else { &[] };
             for operation in [&mut item.get, &mut item.post].into_iter().flatten() {
                 let of_bodies: &[_] = if operation.request_body.is_some() {
-                    &OF_BODIES
+                    &BODY_ERRORS
                 } else {
                     &[]
                 };
                 let responses = &mut operation.responses.responses;
-                for (status, description) in EVERYWHERE.iter().chain(of_members).chain(of_bodies) {
+                for (status, description) in COMMON_ERRORS.iter().chain(of_members).chain(of_bodies) {
                     let told = || RefOr::T(ResponseBuilder::new().description(*description).build());
                     responses.entry((*status).to_owned()).or_insert_with(told);
                 }

@@ -15,7 +15,7 @@ use quipu_ledger::operation::Namespace;
 use super::problem::Problem;
 
 /// The page size if the request has no `limit`.
-const USUAL_PAGE: u32 = 100;
+const DEFAULT_PAGE_SIZE: u32 = 100;
 
 /// The percent-decoded path segments and query parameters of a request.
 pub(super) struct Asked {
@@ -31,10 +31,10 @@ impl<S: Sync> FromRequestParts<S> for Asked {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
         // The fourth segment is a key. It may contain slashes, because a proxy that rewrites the path decodes `%2F`.
         let path = parts.uri.path().splitn(5, '/').skip(1);
-        let path = path.map(|name| decode(name, false)).collect::<Result<_, _>>()?;
+        let path = path.map(|name| percent_decode(name, false)).collect::<Result<_, _>>()?;
         let query = parts.uri.query().unwrap_or_default();
         let fields = query.split('&').filter(|field| !field.is_empty());
-        let query = fields.map(field).collect::<Result<_, _>>()?;
+        let query = fields.map(parse_field).collect::<Result<_, _>>()?;
         let accepted = parts.headers.get_all(ACCEPT).iter();
         let raw = accepted
             .filter_map(|accepted| accepted.to_str().ok())
@@ -43,15 +43,15 @@ impl<S: Sync> FromRequestParts<S> for Asked {
     }
 }
 
-fn field(field: &str) -> Result<(String, Vec<u8>), Problem> {
+fn parse_field(field: &str) -> Result<(String, Vec<u8>), Problem> {
     let (name, value) = field.split_once('=').unwrap_or((field, ""));
-    let name = String::from_utf8(decode(name, true)?)
+    let name = String::from_utf8(percent_decode(name, true)?)
         .map_err(|_| Problem::invalid("the name of a query parameter is not UTF-8"))?;
-    Ok((name, decode(value, true)?))
+    Ok((name, percent_decode(value, true)?))
 }
 
 /// Percent-decodes `text`. In a query, a plus is a space.
-fn decode(text: &str, in_query: bool) -> Result<Vec<u8>, Problem> {
+fn percent_decode(text: &str, in_query: bool) -> Result<Vec<u8>, Problem> {
     let mut bytes = text.bytes();
     let mut decoded = Vec::with_capacity(text.len());
     while let Some(byte) = bytes.next() {
@@ -73,24 +73,24 @@ fn decode(text: &str, in_query: bool) -> Result<Vec<u8>, Problem> {
 
 impl Asked {
     /// Returns the path segment at index `place`. `what` names it in error messages.
-    pub(super) fn name(&self, place: usize, what: &str) -> Result<&[u8], Problem> {
+    pub(super) fn segment(&self, place: usize, what: &str) -> Result<&[u8], Problem> {
         let name = self.path.get(place).filter(|name| !name.is_empty());
         name.map(Vec::as_slice)
             .ok_or_else(|| Problem::invalid(format!("the {what} is missing from the path")))
     }
 
     /// Parses the path segment at index `place`.
-    pub(super) fn named<T: FromStr<Err: Display>>(&self, place: usize, what: &str) -> Result<T, Problem> {
-        read(self.name(place, what)?, what)
+    pub(super) fn parse_segment<T: FromStr<Err: Display>>(&self, place: usize, what: &str) -> Result<T, Problem> {
+        parse_text(self.segment(place, what)?, what)
     }
 
     /// Parses the path segment at index `place` as a namespace.
     pub(super) fn namespace(&self, place: usize) -> Result<Namespace, Problem> {
-        namespace(self.name(place, "namespace")?)
+        namespace(self.segment(place, "namespace")?)
     }
 
     /// Removes a query parameter and returns its value.
-    pub(super) fn bytes(&mut self, name: &str) -> Result<Option<Vec<u8>>, Problem> {
+    pub(super) fn take_bytes(&mut self, name: &str) -> Result<Option<Vec<u8>>, Problem> {
         let Some(place) = self.query.iter().position(|(given, _)| given == name) else {
             return Ok(None);
         };
@@ -102,13 +102,13 @@ impl Asked {
     }
 
     /// Removes and parses a query parameter.
-    pub(super) fn parameter<T: FromStr<Err: Display>>(&mut self, name: &str) -> Result<Option<T>, Problem> {
-        self.bytes(name)?.map(|value| read(&value, name)).transpose()
+    pub(super) fn take_parsed<T: FromStr<Err: Display>>(&mut self, name: &str) -> Result<Option<T>, Problem> {
+        self.take_bytes(name)?.map(|value| parse_text(&value, name)).transpose()
     }
 
     /// Removes a query parameter whose value must be one of `words`.
-    pub(super) fn choice<T: Copy>(&mut self, name: &str, words: &[(&str, T)]) -> Result<Option<T>, Problem> {
-        let Some(value) = self.bytes(name)? else {
+    pub(super) fn take_choice<T: Copy>(&mut self, name: &str, words: &[(&str, T)]) -> Result<Option<T>, Problem> {
+        let Some(value) = self.take_bytes(name)? else {
             return Ok(None);
         };
         let found = words.iter().find(|(word, _)| word.as_bytes() == value);
@@ -119,8 +119,8 @@ impl Asked {
     }
 
     /// Removes and validates the `limit` parameter.
-    pub(super) fn limit(&mut self) -> Result<u32, Problem> {
-        let limit = self.parameter("limit")?.unwrap_or(USUAL_PAGE);
+    pub(super) fn take_limit(&mut self) -> Result<u32, Problem> {
+        let limit = self.take_parsed("limit")?.unwrap_or(DEFAULT_PAGE_SIZE);
         if (1..=MAX_PAGE_ENTRIES).contains(&limit) {
             return Ok(limit);
         }
@@ -128,16 +128,16 @@ impl Asked {
     }
 
     /// Removes and parses the `consistency` parameter.
-    pub(super) fn consistency(&mut self) -> Result<Consistency, Problem> {
+    pub(super) fn take_consistency(&mut self) -> Result<Consistency, Problem> {
         let words = [
             ("linearizable", Consistency::Linearizable),
             ("local", Consistency::Local),
         ];
-        Ok(self.choice("consistency", &words)?.unwrap_or_default())
+        Ok(self.take_choice("consistency", &words)?.unwrap_or_default())
     }
 
     /// Fails if a query parameter has not been consumed.
-    pub(super) fn end(&self) -> Result<(), Problem> {
+    pub(super) fn reject_unknown(&self) -> Result<(), Problem> {
         match self.query.first() {
             None => Ok(()),
             Some((name, _)) => Err(Problem::invalid(format!("this route has no parameter '{name}'"))),
@@ -150,7 +150,7 @@ pub(super) fn namespace(name: &[u8]) -> Result<Namespace, Problem> {
     Namespace::new(String::from_utf8_lossy(name)).map_err(|error| Problem::invalid(error.to_string()))
 }
 
-fn read<T: FromStr<Err: Display>>(value: &[u8], what: &str) -> Result<T, Problem> {
+fn parse_text<T: FromStr<Err: Display>>(value: &[u8], what: &str) -> Result<T, Problem> {
     let text = str::from_utf8(value).map_err(|_| Problem::invalid(format!("'{what}' is not UTF-8")))?;
     // Rust's integer parser accepts a leading plus, but the API does not.
     if text.starts_with('+') {
@@ -178,9 +178,9 @@ mod tests {
     #[tokio::test]
     async fn any_byte_can_stand_in_a_key() {
         let mut asked = asked("/v1/state/a/b%2Fc%00%ff+?prefix=%fe+%2b").await.unwrap();
-        assert_eq!(asked.name(3, "key").unwrap(), b"b/c\0\xff+");
-        assert_eq!(asked.bytes("prefix").unwrap().unwrap(), b"\xfe +");
-        assert!(asked.end().is_ok());
+        assert_eq!(asked.segment(3, "key").unwrap(), b"b/c\0\xff+");
+        assert_eq!(asked.take_bytes("prefix").unwrap().unwrap(), b"\xfe +");
+        assert!(asked.reject_unknown().is_ok());
     }
 
     #[tokio::test]
@@ -188,16 +188,16 @@ mod tests {
         assert!(asked("/a%2").await.is_err());
         assert!(asked("/a?b=%zz").await.is_err());
         let mut twice = asked("/a?limit=1&limit=2").await.unwrap();
-        assert!(twice.limit().is_err());
+        assert!(twice.take_limit().is_err());
         let mut unknown = asked("/a?limt=1").await.unwrap();
-        assert_eq!(unknown.limit().unwrap(), USUAL_PAGE);
-        assert!(unknown.end().is_err());
+        assert_eq!(unknown.take_limit().unwrap(), DEFAULT_PAGE_SIZE);
+        assert!(unknown.reject_unknown().is_err());
         for wrong in ["1001", "%2B1", "-1", "1.0", ""] {
             assert!(
-                asked(&format!("/a?limit={wrong}")).await.unwrap().limit().is_err(),
+                asked(&format!("/a?limit={wrong}")).await.unwrap().take_limit().is_err(),
                 "{wrong}"
             );
         }
-        assert!(asked("/a?consistency=none").await.unwrap().consistency().is_err());
+        assert!(asked("/a?consistency=none").await.unwrap().take_consistency().is_err());
     }
 }

@@ -39,9 +39,9 @@ pub(crate) struct Problem {
 /// The code, status, title and hint of a problem type.
 pub(crate) type Kind = (&'static str, StatusCode, &'static str, &'static str);
 
-const SIGN_AGAIN: &str = "correct the transaction and sign it again";
+const SIGN_AGAIN_HINT: &str = "correct the transaction and sign it again";
 
-pub(super) const INVALID: Kind = (
+pub(super) const INVALID_REQUEST: Kind = (
     "invalid_request",
     StatusCode::BAD_REQUEST,
     "The request is not valid",
@@ -85,7 +85,7 @@ pub(super) const WRONG_METHOD: Kind = (
     "The method is not allowed for this path",
     "the Allow header lists the supported methods",
 );
-pub(crate) const SLOW: Kind = (
+pub(crate) const SLOW_REQUEST: Kind = (
     "slow_request",
     StatusCode::REQUEST_TIMEOUT,
     "The request did not arrive in time",
@@ -103,13 +103,13 @@ pub(crate) const TOO_LARGE: Kind = (
     "The request is too large",
     "send a smaller request",
 );
-pub(super) const WRONG_TYPE: Kind = (
+pub(super) const WRONG_MEDIA_TYPE: Kind = (
     "wrong_media_type",
     StatusCode::UNSUPPORTED_MEDIA_TYPE,
     "The content type is not supported",
     "see /openapi.json for the content types of this route",
 );
-pub(super) const TOO_FAST: Kind = (
+pub(super) const TOO_MANY_REQUESTS: Kind = (
     "too_many_requests",
     StatusCode::TOO_MANY_REQUESTS,
     "Too many requests from this address",
@@ -121,11 +121,11 @@ const MALFORMED: Kind = (
     "The body is not a signed transaction",
     "send the bytes exactly as they were signed; ledger/FORMAT.md specifies the format",
 );
-const REFUSED: Kind = (
+const REJECTED: Kind = (
     "",
     StatusCode::UNPROCESSABLE_ENTITY,
     "The transaction was rejected",
-    SIGN_AGAIN,
+    SIGN_AGAIN_HINT,
 );
 const NOT_ALLOWED: Kind = (
     "",
@@ -145,7 +145,7 @@ const UNAVAILABLE: Kind = (
     "The node is temporarily unavailable",
     "retry in a moment, or try another node",
 );
-const NOT_KNOWN: Kind = (
+const NOT_KNOWN_HERE: Kind = (
     "not_known_here",
     StatusCode::NOT_FOUND,
     "This node does not have that part of the chain",
@@ -157,7 +157,7 @@ pub(crate) const INTERNAL: Kind = (
     "Internal error",
     "see the node's log; try another node in the meantime",
 );
-const BROKEN: Kind = (
+const STORE_ERROR: Kind = (
     "store",
     StatusCode::INTERNAL_SERVER_ERROR,
     "The node could not read its store",
@@ -180,16 +180,16 @@ impl Problem {
 
     /// A 400 `invalid_request` problem.
     pub(super) fn invalid(detail: impl Into<String>) -> Self {
-        Self::new(INVALID, detail)
+        Self::new(INVALID_REQUEST, detail)
     }
 
     /// Tells the client to retry after `ms` milliseconds.
-    pub(super) fn again(mut self, ms: u64) -> Self {
+    pub(super) fn with_retry_after(mut self, ms: u64) -> Self {
         self.retry_after_ms = Some(ms);
         self
     }
 
-    fn coded(code: &'static str, (_, status, title, hint): Kind, detail: String) -> Self {
+    fn with_code(code: &'static str, (_, status, title, hint): Kind, detail: String) -> Self {
         Self::new((code, status, title, hint), detail)
     }
 
@@ -217,20 +217,20 @@ impl IntoResponse for Problem {
 }
 
 /// The retry delay when the node is busy or temporarily unavailable, in milliseconds.
-const SOON: u64 = 1000;
+const UNAVAILABLE_RETRY_MS: u64 = 1000;
 
 impl From<Unavailable> for Problem {
     fn from(why: Unavailable) -> Self {
         let detail = why.to_string();
-        let soon = |code| Self::coded(code, UNAVAILABLE, detail.clone()).again(SOON);
+        let soon = |code| Self::with_code(code, UNAVAILABLE, detail.clone()).with_retry_after(UNAVAILABLE_RETRY_MS);
         match why {
             Unavailable::Invalid(_) => Self::invalid(detail),
-            Unavailable::Store(_) => Self::new(BROKEN, detail),
+            Unavailable::Store(_) => Self::new(STORE_ERROR, detail),
             Unavailable::NotKnownHere { from } => Self {
                 known_from: Some(from.into()),
-                ..Self::new(NOT_KNOWN, detail)
+                ..Self::new(NOT_KNOWN_HERE, detail)
             },
-            Unavailable::Busy => Self::new(BUSY, detail).again(SOON),
+            Unavailable::Busy => Self::new(BUSY, detail).with_retry_after(UNAVAILABLE_RETRY_MS),
             Unavailable::NoLeader => soon("no_leader"),
             Unavailable::Stopping => soon("stopping"),
             Unavailable::DiskFull { .. } => soon("disk_full"),
@@ -253,9 +253,9 @@ impl From<Rejection> for Problem {
             Rejection::WrongNetwork { .. }
             | Rejection::Expired { .. }
             | Rejection::ExpiryTooFar { .. }
-            | Rejection::BadSignature => Self::coded(code, REFUSED, detail),
-            Rejection::UnknownMember | Rejection::NotPermitted { .. } => Self::coded(code, NOT_ALLOWED, detail),
-            Rejection::Busy { retry_after_ms } => Self::new(BUSY, detail).again(retry_after_ms),
+            | Rejection::BadSignature => Self::with_code(code, REJECTED, detail),
+            Rejection::UnknownMember | Rejection::NotPermitted { .. } => Self::with_code(code, NOT_ALLOWED, detail),
+            Rejection::Busy { retry_after_ms } => Self::new(BUSY, detail).with_retry_after(retry_after_ms),
         }
     }
 }

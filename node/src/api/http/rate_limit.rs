@@ -25,16 +25,16 @@ use super::problem::{self, Problem};
 use crate::queue::fair::{Room as Limit, Shares};
 
 /// The memory limit for all bodies larger than [`SMALL_BODY_BYTES`] together.
-const MEMORY: Limit = Limit {
+const MEMORY_LIMIT: Limit = Limit {
     items: 65_536,
     bytes: 128 * 1024 * 1024,
 };
 /// Bodies up to this many bytes do not count against the memory quota.
-pub(super) const SMALL: usize = 16 * 1024;
+pub(super) const SMALL_BODY_BYTES: usize = 16 * 1024;
 /// The burst allowance: an idle client may send this much time's worth of requests at once.
 const BURST: Duration = Duration::from_secs(2);
 /// When the rate limiter tracks this many clients, it evicts the idle ones.
-const REMEMBERED: usize = 1024;
+const EVICTION_THRESHOLD: usize = 1024;
 
 /// The address that quotas apply to: an IPv4 address, or an IPv6 /64, which is usually assigned to one customer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -62,7 +62,7 @@ impl Visitor {
 pub(crate) struct Visitors {
     connections: Mutex<Shares<Visitor>>,
     memory: Mutex<Shares<Visitor>>,
-    pace: Mutex<Pace>,
+    rate_limiter: Mutex<Pace>,
 }
 
 /// A rate limiter (GCRA). For each client, it stores the time at which the client's past requests are paid off.
@@ -107,8 +107,8 @@ impl Visitors {
         };
         Self {
             connections: Mutex::new(Shares::new(limit)),
-            memory: Mutex::new(Shares::new(MEMORY)),
-            pace: Mutex::new(Pace {
+            memory: Mutex::new(Shares::new(MEMORY_LIMIT)),
+            rate_limiter: Mutex::new(Pace {
                 cost: Duration::from_secs(1).checked_div(requests_per_second),
                 until: HashMap::new(),
             }),
@@ -116,10 +116,10 @@ impl Visitors {
     }
 
     /// Counts a new connection, or returns `None` if the client's quota is exhausted.
-    pub(super) fn connect(self: &Arc<Self>, visitor: Visitor) -> Option<Seat> {
+    pub(super) fn acquire_connection(self: &Arc<Self>, visitor: Visitor) -> Option<Seat> {
         let mut shares = lock(&self.connections);
         shares.has_room(&visitor, 0).then(|| {
-            shares.take(visitor, 0);
+            shares.acquire(visitor, 0);
             Seat {
                 visitors: Arc::clone(self),
                 visitor,
@@ -128,26 +128,26 @@ impl Visitors {
     }
 
     /// Counts a request, and fails with 429 if the client exceeds its rate limit.
-    pub(crate) fn count(&self, visitor: Visitor) -> Result<(), Problem> {
-        let wait = lock(&self.pace).count(visitor, Instant::now());
+    pub(crate) fn check_rate(&self, visitor: Visitor) -> Result<(), Problem> {
+        let wait = lock(&self.rate_limiter).check(visitor, Instant::now());
         let ms = |wait: Duration| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
         match wait {
             None => Ok(()),
             Some(wait) => {
                 let text = format!("{} has sent too many requests", visitor.0);
-                Err(Problem::new(problem::TOO_FAST, text).again(ms(wait)))
+                Err(Problem::new(problem::TOO_MANY_REQUESTS, text).with_retry_after(ms(wait)))
             }
         }
     }
 
     /// Reserves memory for one chunk of a streamed response, or returns `None` if the client's quota is exhausted.
-    pub(super) fn part(self: &Arc<Self>, visitor: Visitor, bytes: Vec<u8>) -> Option<Bytes> {
-        let mut room = self.room(visitor);
-        room.hold(bytes.len()).ok()?;
+    pub(super) fn reserve_chunk(self: &Arc<Self>, visitor: Visitor, bytes: Vec<u8>) -> Option<Bytes> {
+        let mut room = self.new_reservation(visitor);
+        room.resize(bytes.len()).ok()?;
         Some(Bytes::from_owner(Sent { bytes, _room: room }))
     }
 
-    fn room(self: &Arc<Self>, visitor: Visitor) -> Room {
+    fn new_reservation(self: &Arc<Self>, visitor: Visitor) -> Room {
         Room {
             visitors: Arc::clone(self),
             visitor,
@@ -158,9 +158,9 @@ impl Visitors {
 
 impl Pace {
     /// Counts a request. If the client is over its limit, returns how long it must wait instead.
-    fn count(&mut self, visitor: Visitor, now: Instant) -> Option<Duration> {
+    fn check(&mut self, visitor: Visitor, now: Instant) -> Option<Duration> {
         let cost = self.cost?;
-        if self.until.len() >= REMEMBERED {
+        if self.until.len() >= EVICTION_THRESHOLD {
             self.until.retain(|_, until| *until > now);
         }
         let until = self.until.entry(visitor).or_insert(now);
@@ -176,7 +176,7 @@ impl Pace {
 impl Drop for Room {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            lock(&self.visitors.memory).give_back(&self.visitor, self.bytes);
+            lock(&self.visitors.memory).release(&self.visitor, self.bytes);
         }
     }
 }
@@ -186,18 +186,18 @@ impl Seat {
     pub(super) fn transfer(&mut self, visitor: Visitor) -> Result<(), Problem> {
         if visitor != self.visitor {
             let mut shares = lock(&self.visitors.connections);
-            shares.give_back(&self.visitor, 0);
+            shares.release(&self.visitor, 0);
             let has_room = shares.has_room(&visitor, 0);
             if has_room {
                 self.visitor = visitor;
             }
-            shares.take(self.visitor, 0);
+            shares.acquire(self.visitor, 0);
             if !has_room {
                 let text = format!(
                     "{} has too many open requests; see `max_connections` in [http]",
                     visitor.0
                 );
-                return Err(Problem::new(problem::TOO_FAST, text).again(1000));
+                return Err(Problem::new(problem::TOO_MANY_REQUESTS, text).with_retry_after(1000));
             }
         }
         Ok(())
@@ -206,7 +206,7 @@ impl Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        lock(&self.visitors.connections).give_back(&self.visitor, 0);
+        lock(&self.visitors.connections).release(&self.visitor, 0);
     }
 }
 
@@ -215,7 +215,7 @@ impl FromRequestParts<Api> for Room {
 
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
         let visitor = Visitor::from_request_parts(parts, api).await?;
-        Ok(api.visitors.room(visitor))
+        Ok(api.limits.new_reservation(visitor))
     }
 }
 
@@ -234,18 +234,18 @@ impl<S: Sync> FromRequestParts<S> for Visitor {
 
 impl Room {
     /// Resizes the reservation to `bytes`. If the quota does not allow that, it fails and keeps the old size.
-    pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Problem> {
-        let bytes = if bytes > SMALL { bytes } else { 0 };
+    pub(super) fn resize(&mut self, bytes: usize) -> Result<(), Problem> {
+        let bytes = if bytes > SMALL_BODY_BYTES { bytes } else { 0 };
         let mut shares = lock(&self.visitors.memory);
         if bytes > self.bytes && !shares.has_room(&self.visitor, bytes.saturating_sub(self.bytes)) {
             return Err(Unavailable::Busy.into());
         }
         // Take before giving back, because the entry of a client that holds nothing is removed.
         if bytes > 0 {
-            shares.take(self.visitor, bytes);
+            shares.acquire(self.visitor, bytes);
         }
         if self.bytes > 0 {
-            shares.give_back(&self.visitor, self.bytes);
+            shares.release(&self.visitor, self.bytes);
         }
         self.bytes = bytes;
         Ok(())
@@ -254,7 +254,7 @@ impl Room {
     /// Builds a JSON response.
     pub(super) fn json(self, value: &impl Serialize) -> Result<Response, Problem> {
         let bytes = serde_json::to_vec(value).map_err(|error| Problem::new(problem::INTERNAL, error.to_string()))?;
-        self.answer(bytes, "application/json")
+        self.into_response_with(bytes, "application/json")
     }
 
     /// Builds an `application/octet-stream` response with the additional headers `notes`.
@@ -263,7 +263,7 @@ impl Room {
         bytes: Vec<u8>,
         notes: [(&'static str, String); N],
     ) -> Result<Response, Problem> {
-        let mut response = self.answer(bytes, "application/octet-stream")?;
+        let mut response = self.into_response_with(bytes, "application/octet-stream")?;
         for (name, value) in notes {
             if let Ok(value) = HeaderValue::try_from(value) {
                 response.headers_mut().insert(HeaderName::from_static(name), value);
@@ -272,8 +272,8 @@ impl Room {
         Ok(response)
     }
 
-    fn answer(mut self, bytes: Vec<u8>, kind: &'static str) -> Result<Response, Problem> {
-        self.hold(bytes.len())?;
+    fn into_response_with(mut self, bytes: Vec<u8>, kind: &'static str) -> Result<Response, Problem> {
+        self.resize(bytes.len())?;
         let bytes = Bytes::from_owner(Sent { bytes, _room: self });
         Ok(([(header::CONTENT_TYPE, kind)], Body::from(bytes)).into_response())
     }
@@ -304,21 +304,24 @@ mod tests {
     fn whoever_takes_all_that_it_gets_leaves_room_for_others() {
         let visitors = Arc::new(Visitors::new(8, 0));
         let (greedy, modest) = (visitor("10.0.0.1"), visitor("10.0.0.2"));
-        let seats: Vec<_> = std::iter::from_fn(|| visitors.connect(greedy)).collect();
+        let seats: Vec<_> = std::iter::from_fn(|| visitors.acquire_connection(greedy)).collect();
         assert_eq!(seats.len(), 4);
-        assert!(visitors.connect(modest).is_some());
+        assert!(visitors.acquire_connection(modest).is_some());
         let room = |visitor, bytes| {
-            let mut room = visitors.room(visitor);
-            room.hold(bytes).is_ok().then_some(room)
+            let mut room = visitors.new_reservation(visitor);
+            room.resize(bytes).is_ok().then_some(room)
         };
         let unread: Vec<_> = std::iter::from_fn(|| room(greedy, 1024 * 1024)).collect();
         assert_eq!(unread.len(), 64);
         assert!(room(modest, 1024 * 1024).is_some());
-        assert!(room(greedy, SMALL).is_some(), "there is always room for a little");
+        assert!(
+            room(greedy, SMALL_BODY_BYTES).is_some(),
+            "there is always room for a little"
+        );
         let mut grows = room(modest, 1024 * 1024).unwrap();
-        assert!(grows.hold(MEMORY.bytes).is_err());
+        assert!(grows.resize(MEMORY_LIMIT.bytes).is_err());
         drop((seats, unread, grows));
-        assert!(room(greedy, MEMORY.bytes).is_some(), "all is given back");
+        assert!(room(greedy, MEMORY_LIMIT.bytes).is_some(), "all is given back");
     }
 
     #[test]
@@ -328,11 +331,11 @@ mod tests {
             until: HashMap::new(),
         };
         let (fast, other, now) = (visitor("10.0.0.1"), visitor("10.0.0.2"), Instant::now());
-        let served = (0..100).take_while(|_| pace.count(fast, now).is_none()).count();
+        let served = (0..100).take_while(|_| pace.check(fast, now).is_none()).count();
         assert_eq!(served, 21, "two seconds' worth at once, and the one that reaches it");
-        let wait = pace.count(fast, now).unwrap();
+        let wait = pace.check(fast, now).unwrap();
         assert_eq!(wait, Duration::from_millis(100));
-        assert_eq!(pace.count(other, now), None);
-        assert_eq!(pace.count(fast, now + wait), None);
+        assert_eq!(pace.check(other, now), None);
+        assert_eq!(pace.check(fast, now + wait), None);
     }
 }

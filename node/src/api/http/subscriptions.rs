@@ -18,12 +18,12 @@ use super::Api;
 use super::block_cache::Seen;
 
 /// Heights that a group's channel buffers. A subscriber that lags further must scan the blocks itself.
-const WAITING: usize = 64;
+const CHANNEL_CAPACITY: usize = 64;
 /// Delay that batches new blocks. Subscribers do not notice it, and a wake-up for each block would cost more than the
 /// notification itself.
-const PACE: Duration = Duration::from_millis(10);
+const BATCH_DELAY: Duration = Duration::from_millis(10);
 /// Delay before a failed block read is retried.
-const PAUSE: Duration = Duration::from_secs(1);
+const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Selects transactions for a subscriber. The default matches all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,7 +48,7 @@ struct Group {
     heights: broadcast::Sender<Height>,
     subscribers: usize,
     /// The last height that was sent to the group.
-    told: Height,
+    last_notified: Height,
 }
 
 /// One subscriber's registration and its channel of heights. Dropping it unsubscribes.
@@ -59,17 +59,17 @@ pub(super) struct Subscription {
 }
 
 impl Filter {
-    pub(super) fn is_all(&self) -> bool {
+    pub(super) fn matches_all(&self) -> bool {
         *self == Self::default()
     }
 
-    pub(super) fn fits(&self, transaction: &SignedTransaction) -> bool {
+    pub(super) fn matches(&self, transaction: &SignedTransaction) -> bool {
         let body = transaction.body();
         let there = |wanted| body.operations.iter().any(|operation| operation.namespace() == wanted);
         self.member.is_none_or(|sender| sender == body.sender) && self.namespace.as_ref().is_none_or(there)
     }
 
-    fn place(&self) -> &str {
+    fn namespace_key(&self) -> &str {
         self.namespace.as_ref().map_or("", Namespace::as_str)
     }
 }
@@ -84,14 +84,16 @@ impl Feed {
     }
 
     /// Subscribes to the blocks that match `filter`. Also returns the height from which they will be announced.
-    pub(super) fn enter(self: &Arc<Self>, filter: &Filter) -> (Subscription, Height) {
+    pub(super) fn subscribe(self: &Arc<Self>, filter: &Filter) -> (Subscription, Height) {
         let mut groups = self.lock();
         let of_sender = groups.all.entry(filter.member).or_default();
-        let group = of_sender.entry(filter.place().to_owned()).or_insert_with(|| Group {
-            heights: broadcast::Sender::new(WAITING),
-            subscribers: 0,
-            told: Height::ZERO,
-        });
+        let group = of_sender
+            .entry(filter.namespace_key().to_owned())
+            .or_insert_with(|| Group {
+                heights: broadcast::Sender::new(CHANNEL_CAPACITY),
+                subscribers: 0,
+                last_notified: Height::ZERO,
+            });
         group.subscribers = group.subscribers.saturating_add(1);
         let subscription = Subscription {
             feed: Arc::clone(self),
@@ -102,7 +104,7 @@ impl Feed {
     }
 
     /// The height of the next block to announce.
-    pub(super) fn next(&self) -> Height {
+    pub(super) fn next_height(&self) -> Height {
         self.lock().next
     }
 
@@ -111,23 +113,23 @@ impl Feed {
         let mut executed = api.service.status.watch_executed();
         loop {
             let last = *executed.borrow_and_update();
-            while let Some(height) = api.feed.wanted(last) {
-                match api.chain.block(height) {
-                    Ok(Some(seen)) => api.feed.lock().tell(&seen),
+            while let Some(height) = api.subscriptions.next_to_announce(last) {
+                match api.blocks.block(height) {
+                    Ok(Some(seen)) => api.subscriptions.lock().announce_block(&seen),
                     // Retry until the block has been repaired or the node stops.
-                    Ok(None) | Err(_) => tokio::time::sleep(PAUSE).await,
+                    Ok(None) | Err(_) => tokio::time::sleep(READ_RETRY_DELAY).await,
                 }
                 tokio::task::yield_now().await;
             }
             if executed.changed().await.is_err() {
                 return;
             }
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(BATCH_DELAY).await;
         }
     }
 
     /// The next height to announce, up to `last`. Without subscribers, it skips to the end and returns `None`.
-    fn wanted(&self, last: Height) -> Option<Height> {
+    fn next_to_announce(&self, last: Height) -> Option<Height> {
         let mut groups = self.lock();
         if groups.all.is_empty() {
             groups.next = last.next();
@@ -146,31 +148,31 @@ impl Feed {
 }
 
 impl Groups {
-    fn tell(&mut self, seen: &Seen) {
+    fn announce_block(&mut self, seen: &Seen) {
         let height = seen.height();
         self.next = height.next();
         if let Some(all) = self.all.get_mut(&None).and_then(|groups| groups.get_mut("")) {
-            all.tell(height);
+            all.notify(height);
         }
         for transaction in seen.block.transactions() {
             let body = transaction.body();
             if let Some(groups) = self.all.get_mut(&None) {
-                tell_places(groups, &body.operations, height);
+                notify_namespaces(groups, &body.operations, height);
             }
             if let Some(groups) = self.all.get_mut(&Some(body.sender)) {
                 if let Some(anywhere) = groups.get_mut("") {
-                    anywhere.tell(height);
+                    anywhere.notify(height);
                 }
-                tell_places(groups, &body.operations, height);
+                notify_namespaces(groups, &body.operations, height);
             }
         }
     }
 
-    fn leave(&mut self, filter: &Filter) {
+    fn unsubscribe(&mut self, filter: &Filter) {
         let Some(groups) = self.all.get_mut(&filter.member) else {
             return;
         };
-        if let Some(group) = groups.get_mut(filter.place()) {
+        if let Some(group) = groups.get_mut(filter.namespace_key()) {
             group.subscribers = group.subscribers.saturating_sub(1);
         }
         groups.retain(|_, group| group.subscribers > 0);
@@ -180,18 +182,18 @@ impl Groups {
     }
 }
 
-fn tell_places(groups: &mut HashMap<String, Group>, operations: &[Operation], height: Height) {
+fn notify_namespaces(groups: &mut HashMap<String, Group>, operations: &[Operation], height: Height) {
     for operation in operations {
         if let Some(group) = groups.get_mut(operation.namespace().as_str()) {
-            group.tell(height);
+            group.notify(height);
         }
     }
 }
 
 impl Group {
-    fn tell(&mut self, height: Height) {
-        if self.told < height {
-            self.told = height;
+    fn notify(&mut self, height: Height) {
+        if self.last_notified < height {
+            self.last_notified = height;
             let _nobody_listens_any_more = self.heights.send(height);
         }
     }
@@ -205,7 +207,7 @@ impl Subscription {
     }
 
     /// The height up to which the subscriber has received every announcement, or `None` if one is still queued.
-    pub(super) fn through(&self) -> Option<Height> {
+    pub(super) fn received_through(&self) -> Option<Height> {
         let groups = self.feed.lock();
         self.heights.is_empty().then(|| groups.next.previous()).flatten()
     }
@@ -213,6 +215,6 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.feed.lock().leave(&self.filter);
+        self.feed.lock().unsubscribe(&self.filter);
     }
 }

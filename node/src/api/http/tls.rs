@@ -19,7 +19,7 @@ use crate::config::http::Tls;
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 /// Reads the files that `tls` names, relative to `dir`, and checks that the key belongs to the certificate.
-pub(crate) fn acceptor(dir: &Path, tls: &Tls) -> Result<TlsAcceptor, HttpError> {
+pub(crate) fn load_tls_acceptor(dir: &Path, tls: &Tls) -> Result<TlsAcceptor, HttpError> {
     let (certificate, key) = (dir.join(&tls.certificate), dir.join(&tls.key));
     let failed = |path: &Path, message: String| HttpError::Tls {
         path: path.to_owned(),

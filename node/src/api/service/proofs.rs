@@ -9,7 +9,7 @@ use quipu_ledger::proof::Question;
 use quipu_ledger::prover::{Assembled, AssembledProof, Reach};
 use quipu_ledger::store::StoreError;
 
-use super::{ClientService, page_entries};
+use super::{ClientService, clamp_page_size};
 
 const TOO_MANY_CHANGES: &str = "the membership has changed too often for one proof; start from a later trusted block";
 const NO_JOURNAL: &str = "this network keeps no state journal: `state_proofs` is disabled in its genesis";
@@ -51,7 +51,7 @@ impl ClientService {
         limit: u32,
     ) -> Result<Answer, StoreError> {
         Ok(
-            match self.store.prove_state(question, at, since, page_entries(limit))? {
+            match self.store.prove_state(question, at, since, clamp_page_size(limit))? {
                 AssembledProof::Proof(proof) => match proof.encode() {
                     proof if proof.len() > MAX_PROOF_BYTES => invalid(TOO_MANY_CHANGES),
                     proof => Answer::StateProof { proof: proof.into() },

@@ -9,12 +9,12 @@ use quipu_ledger::state;
 use quipu_ledger::store::{Page, StoreError};
 use serde_bytes::ByteBuf;
 
-use super::{ClientService, MAX_PAGE_BYTES, page_entries};
+use super::{ClientService, MAX_PAGE_BYTES, clamp_page_size};
 
 impl ClientService {
     /// Like [`Self::handle_request`], for a request of `quipu-client/2`.
-    pub(crate) async fn answer_extended(&self, call: ExtendedCall) -> Answer {
-        if let Some(unavailable) = self.no_member() {
+    pub(crate) async fn handle_extended_request(&self, call: ExtendedCall) -> Answer {
+        if let Some(unavailable) = self.not_a_member_error() {
             return Answer::Unavailable(unavailable);
         }
         let ExtendedCall::ScanRange {
@@ -29,7 +29,7 @@ impl ClientService {
                 "this node does not support the request".to_owned(),
             ));
         };
-        self.read(consistency, || self.scan(&range, after.as_ref(), at, limit))
+        self.serve_read(consistency, || self.scan(&range, after.as_ref(), at, limit))
             .await
     }
 
@@ -40,28 +40,31 @@ impl ClientService {
         at: Option<Height>,
         limit: u32,
     ) -> Result<Answer, StoreError> {
-        let (store, limit) = (&self.store, page_entries(limit));
+        let (store, limit) = (&self.store, clamp_page_size(limit));
         let after = after.map(|key| key.as_slice());
         let view = store.view()?;
         let executed = view.height();
         let Some(at) = at else {
-            return Ok(entries(view.scan_range(range, after, limit, MAX_PAGE_BYTES)?, executed));
+            return Ok(entries_response(
+                view.scan_range(range, after, limit, MAX_PAGE_BYTES)?,
+                executed,
+            ));
         };
         let missing = match store.scan_range_history(range, after, at, limit, MAX_PAGE_BYTES) {
-            Ok(Some(page)) => return Ok(entries(page, at)),
+            Ok(Some(page)) => return Ok(entries_response(page, at)),
             Ok(None) => return Ok(Answer::NotFound { height: executed }),
             Err(missing @ StoreError::NotHere { .. }) => missing,
             Err(error) => return Err(error),
         };
         // A node that joined from a snapshot has the whole journal, which can show that a range has not changed.
         match store.scan_range_at(range, after, at, limit, MAX_PAGE_BYTES)? {
-            PastPage::Page(page) => Ok(entries(page, at)),
+            PastPage::Page(page) => Ok(entries_response(page, at)),
             PastPage::NoJournal | PastPage::TooLongAgo => Err(missing),
         }
     }
 }
 
-fn entries(page: Page<state::Entry, Vec<u8>>, height: Height) -> Answer {
+fn entries_response(page: Page<state::Entry, Vec<u8>>, height: Height) -> Answer {
     Answer::Entries {
         entries: page.items.into_iter().map(Entry::from).collect(),
         next: page.next.map(ByteBuf::from),

@@ -215,7 +215,7 @@ async fn no_early_data_for_a_client_that_tries() {
             .await
             .unwrap();
         let mut answers = FrameReader::new(receiving, 1000);
-        assert!(answers.value::<Response>().await.unwrap().is_some());
+        assert!(answers.next_value::<Response>().await.unwrap().is_some());
         // Time for a ticket, if there were one.
         sleep(Duration::from_millis(50)).await;
         connection.close(0_u32.into(), b"");
@@ -229,7 +229,7 @@ async fn requests_beyond_the_cap_are_answered_busy() {
     let node = Node::start_at(loopback(), 5, directory_of(&[MEMBER]), calls);
     let raw = Raw::connect(&node, MEMBER, CLIENT_ALPN).await;
     let (mut sending, receiving) = raw.connection.open_bi().await.unwrap();
-    let cap = u64::try_from(quipu_client::protocol::MAX_WAITING_REQUESTS).unwrap();
+    let cap = u64::try_from(quipu_client::protocol::MAX_PENDING_REQUESTS).unwrap();
     for number in 0..cap + 10 {
         let call = if number % 2 == 0 {
             Call::Status
@@ -240,7 +240,7 @@ async fn requests_beyond_the_cap_are_answered_busy() {
     }
     let mut answers = FrameReader::new(receiving, 1000);
     for _ in 0..10 {
-        let response = answers.value::<Response>().await.unwrap().unwrap();
+        let response = answers.next_value::<Response>().await.unwrap().unwrap();
         assert!(response.number >= cap);
         match response.answer {
             Answer::Unavailable(Unavailable::Busy) => assert_eq!(response.number % 2, 0),
@@ -253,7 +253,7 @@ async fn requests_beyond_the_cap_are_answered_busy() {
     held.release();
     let mut answered = BTreeSet::new();
     for _ in 0..cap {
-        let response = answers.value::<Response>().await.unwrap().unwrap();
+        let response = answers.next_value::<Response>().await.unwrap().unwrap();
         assert_eq!(response.answer, Answer::Pending);
         answered.insert(response.number);
     }
@@ -318,7 +318,7 @@ async fn waiting_calls_are_answered_while_the_node_stops() {
     let stopping = tokio::spawn(node.stop(CloseCode::Stopping));
     sleep(Duration::from_millis(100)).await;
     held.release();
-    assert_eq!(answers.value::<Response>().await.unwrap().unwrap().number, 4);
+    assert_eq!(answers.next_value::<Response>().await.unwrap().unwrap().number, 4);
     assert_eq!(raw.code().await, Some(CloseCode::Stopping));
     drop(stopping.await.unwrap());
 }
@@ -342,14 +342,17 @@ async fn a_bulk_connection_joins_the_session_that_it_names_and_may_be_renewed() 
         assert_eq!(node.frame(session).await, clock(number));
         let answers = bulk.connection.accept_uni().await.unwrap();
         let mut answers = FrameReader::new(answers, 100_000);
-        assert!(answers.value::<Preamble>().await.unwrap().is_some());
-        assert_eq!(answers.value::<[u8; 32]>().await.unwrap(), Some(tag));
+        assert!(answers.next_value::<Preamble>().await.unwrap().is_some());
+        assert_eq!(answers.next_value::<[u8; 32]>().await.unwrap(), Some(tag));
         let sent = node
             .network
             .peers()
             .send(Slot(1), session, Class::Bulk, encode_frame(&clock(100 + number)));
         assert!(sent);
-        assert_eq!(answers.value::<PeerFrame>().await.unwrap(), Some(clock(100 + number)));
+        assert_eq!(
+            answers.next_value::<PeerFrame>().await.unwrap(),
+            Some(clock(100 + number))
+        );
         // Its streams stay open: a finished one would end it for another reason.
         let old: Option<(Raw, _, _)> = last.replace((bulk, stream, answers));
         if let Some((old, ..)) = old {

@@ -260,7 +260,7 @@ impl Scripted {
 
 impl CallHandler for Scripted {
     fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Reply) {
-        reply.give(self.next());
+        reply.respond(self.next());
     }
 
     fn call(&self, _caller: PublicKey, _call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {
@@ -335,7 +335,7 @@ impl CallHandler for Slow {
     fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Reply) {
         tokio::spawn(async {
             tokio::time::sleep(Duration::from_millis(100)).await;
-            reply.give(executed());
+            reply.respond(executed());
         });
     }
 
@@ -462,10 +462,7 @@ async fn what_never_left_is_not_unresolved() {
     let ClientError::Unreachable { tried } = error else {
         panic!("{error:?}");
     };
-    assert!(
-        tried[0].ends_with("no connection before the deadline"),
-        "{tried:?}"
-    );
+    assert!(tried[0].ends_with("no connection before the deadline"), "{tried:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -486,7 +483,7 @@ struct Counting(AtomicU64);
 impl CallHandler for Counting {
     fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Reply) {
         self.0.fetch_add(1, Ordering::Relaxed);
-        reply.give(Answer::Pending);
+        reply.respond(Answer::Pending);
     }
 
     fn call(&self, _caller: PublicKey, _call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {

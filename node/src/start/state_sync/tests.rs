@@ -32,25 +32,25 @@ struct Joined {
 /// That of a node in `dir`.
 fn job(dir: &Path) -> Job {
     Job {
-        dir: dir.join(ARRIVAL_DIR),
+        dir: dir.join(STATE_SYNC_DIR),
         data: dir.join(DATA_DIR),
         settings: small(),
         threads: 1,
-        behind: 50,
-        certified: true,
+        min_lag: 50,
+        has_certificates: true,
         status: Arc::new(SharedStatus::new(
             status(Slot(4), Executed::default(), None),
             TimeMs::ZERO,
         )),
         stop: Arc::default(),
-        floor: MIB,
+        min_free: MIB,
     }
 }
 
 /// Brings a new node up, which has so many bytes free.
 fn join_with(chain: &Chain, disk: u64, peers: Vec<Manner<'_>>) -> Joined {
     let dir = tempfile::tempdir().unwrap();
-    let place = dir.path().join(ARRIVAL_DIR);
+    let place = dir.path().join(STATE_SYNC_DIR);
     let own = chain.begun(&dir.path().join(DATA_DIR), Height::ZERO);
     let mut world = World::new(&chain.store, &place, peers);
     world.disk = disk;

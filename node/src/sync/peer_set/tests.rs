@@ -11,7 +11,7 @@ use quipu_client::Endpoint;
 use quipu_client::protocol::{Answer, Call, ClockStatus, DiskStatus, NodeStatus, Supply, SupplyCall, Unavailable};
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_ledger::block::Executed;
-use quipu_ledger::limits::RUN_BYTES;
+use quipu_ledger::limits::BLOCK_BATCH_BYTES;
 use quipu_ledger::snapshot::{Arrival, Image};
 use quipu_ledger::store::{Store, StoreError};
 
@@ -72,7 +72,7 @@ impl<'w> World<'w> {
             address: String::new(),
             key: key(number).public(),
         });
-        Suppliers::among(peers.collect(), self)
+        Suppliers::with_environment(peers.collect(), self)
     }
 
     fn supply(&self, slot: Slot, wanted: &SupplyCall) -> Answer {
@@ -81,7 +81,7 @@ impl<'w> World<'w> {
             SupplyCall::Image => Supply::Image(Box::new(image().manifest().clone().sign(&key(slot.get())))),
             SupplyCall::Chunk { hash } => Supply::Chunk(image().chunk(hash).unwrap().map(Into::into)),
             SupplyCall::Headers { first } => Supply::Headers(self.store.header_run(first).unwrap().map(Box::new)),
-            SupplyCall::Blocks { first, last } => match self.store.past(first, last, RUN_BYTES) {
+            SupplyCall::Blocks { first, last } => match self.store.backfill_blocks(first, last, BLOCK_BATCH_BYTES) {
                 Err(StoreError::NotHere { from, .. }) => {
                     return Answer::Unavailable(Unavailable::NotKnownHere { from });
                 }
@@ -139,7 +139,7 @@ pub(crate) fn arrived(dir: &Path) -> u64 {
 /// Who is not asked any more.
 pub(crate) fn left_out<O>(suppliers: &Suppliers<O>) -> Vec<Slot> {
     let peers = suppliers.peers.iter();
-    let left_out = peers.filter(|peer| suppliers.left_out.contains(&peer.key));
+    let left_out = peers.filter(|peer| suppliers.banned.contains(&peer.key));
     left_out.map(|peer| peer.slot).collect()
 }
 

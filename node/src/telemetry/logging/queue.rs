@@ -16,9 +16,9 @@ use rustix::io::Errno;
 /// Maximum number of queued bytes. A single longer line is kept until the next one arrives.
 const MAX_QUEUED_BYTES: usize = 1024 * 1024;
 /// A flush before an exit gives up if no line is written for this long.
-const EXIT_PATIENCE: Duration = Duration::from_secs(2);
+const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The corresponding timeout after a panic. It is short because the node may keep running, and need the thread.
-const PANIC_PATIENCE: Duration = Duration::from_millis(100);
+const PANIC_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 /// A flush takes at most this many times its timeout, even if lines are being written.
 const FLUSH_LIMIT: u32 = 5;
 /// Pause before a write is repeated, if standard error is non-blocking and full.
@@ -151,7 +151,7 @@ pub(super) fn capture_panics() {
         }
         push(text.into_bytes());
         // A panic that cannot unwind aborts the process right after this hook.
-        drain(PANIC_PATIENCE);
+        drain(PANIC_FLUSH_TIMEOUT);
     }));
 }
 
@@ -168,7 +168,7 @@ pub fn print_line(text: &str) {
 ///
 /// It gives up if standard error accepts no line for 2 seconds, and after 10 seconds in any case.
 pub fn flush() {
-    drain(EXIT_PATIENCE);
+    drain(EXIT_FLUSH_TIMEOUT);
 }
 
 fn drain(patience: Duration) {

@@ -155,12 +155,12 @@ fn a_hello_of_another_incarnation_than_the_memberships_is_not_passed_on() {
     };
     assert!(
         inspector
-            .inspect(&NoAncestors, nodes[1].slot, hello(nodes[1].incarnation))
+            .validate(&NoAncestors, nodes[1].slot, hello(nodes[1].incarnation))
             .is_ok()
     );
     for wrong in [Incarnation([1; 16]), nodes[0].incarnation] {
         let finding = inspector
-            .inspect(&NoAncestors, nodes[1].slot, hello(wrong))
+            .validate(&NoAncestors, nodes[1].slot, hello(wrong))
             .unwrap_err();
         assert!(matches!(finding, Finding::Incarnation { .. }), "{finding}");
     }
@@ -252,10 +252,7 @@ fn the_only_voter_does_not_start_without_what_it_acknowledged() {
     let refused = run(&dir);
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert_eq!(refused.status.code(), Some(1), "{text}");
-    assert!(
-        text.contains("Restore a copy of the directory that has them"),
-        "{text}"
-    );
+    assert!(text.contains("Restore a copy of the directory that has them"), "{text}");
     // With the copy it goes on; and without it too, but only when told so.
     put_all_back(whole.path(), &dir);
     network.launch(0);

@@ -81,7 +81,7 @@ impl Deceiver {
 
 impl CallHandler for Liar {
     fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Reply) {
-        reply.give(Answer::Unavailable(Unavailable::Busy));
+        reply.respond(Answer::Unavailable(Unavailable::Busy));
     }
 
     fn call(&self, _: PublicKey, call: Call) -> Pin<Box<dyn Future<Output = Answer> + Send + '_>> {

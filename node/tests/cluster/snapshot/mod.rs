@@ -195,8 +195,7 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
     // Killed sooner and later after it has begun, so at whatever it does.
     const BEGUN: &str = "downloading a state snapshot";
     for life_ms in [5, 15, 30, 50, 80, 120, 170] {
-        let lives =
-            |network: &Processes| [BEGUN, "node started"].map(|words| network.logged(3).matches(words).count());
+        let lives = |network: &Processes| [BEGUN, "node started"].map(|words| network.logged(3).matches(words).count());
         let before = lives(&network);
         network.launch(3);
         let launched = Instant::now();
@@ -217,11 +216,7 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
             status.role == "learner"
         })
         .await;
-        assert!(
-            network.logged(3).contains("state sync complete"),
-            "{}",
-            network.tail(3)
-        );
+        assert!(network.logged(3).contains("state sync complete"), "{}", network.tail(3));
         // What it does not know it does not deny.
         let early = Call::Block {
             height: Some(Height(3)),
@@ -377,7 +372,7 @@ fn assert_evidence(network: &Processes, lie: Lie) {
     if let Some(bytes) = kept {
         let signed = SignedManifest::decode(&bytes).unwrap();
         let genesis = network.genesis.block();
-        let (report, verdict) = verify::judge_image(&network.dir(1), &genesis, signed, &mut |_| ()).unwrap();
+        let (report, verdict) = verify::verify_snapshot(&network.dir(1), &genesis, signed, &mut |_| ()).unwrap();
         let ImageVerdict::False(guilty) = verdict else {
             panic!("{verdict:?}, {report:?}")
         };
@@ -409,7 +404,11 @@ fn false_headers_are_refused_and_come_from_another_node() {
 
 #[test]
 fn an_image_of_a_height_that_nobody_reaches_is_given_up_for_that_of_another_node() {
-    assert_named(&deceived(Lie::Height), "snapshot is unusable", "the download has stalled");
+    assert_named(
+        &deceived(Lie::Height),
+        "snapshot is unusable",
+        "the download has stalled",
+    );
 }
 
 #[test]
@@ -440,7 +439,13 @@ fn an_image_for_which_there_is_no_room_holds_nobody_up_and_leaves_nothing() {
         assert!(begin.elapsed() < Duration::from_secs(60), "{}", network.tail(3));
         std::thread::sleep(Duration::from_millis(100));
     }
-    assert_eq!(network.logged(3).matches("not enough free disk space for the snapshot").count(), 3);
+    assert_eq!(
+        network
+            .logged(3)
+            .matches("not enough free disk space for the snapshot")
+            .count(),
+        3
+    );
     let chunks = network.dir(3).join("arrival").join("chunks");
     assert_eq!(std::fs::read_dir(chunks).unwrap().count(), 0);
     network.end_all();
@@ -457,7 +462,11 @@ fn one_that_says_it_is_far_ahead_has_nobody_begin_again() {
     std::thread::sleep(Duration::from_secs(18));
     runtime.block_on(deceiver.end());
     for node in 1..3 {
-        assert!(!network.logged(node).contains("restarting for state sync"), "{}", network.tail(node));
+        assert!(
+            !network.logged(node).contains("restarting for state sync"),
+            "{}",
+            network.tail(node)
+        );
     }
     network.stop_all();
 }

@@ -72,7 +72,7 @@ fn whatever_is_committed_is_certified_everywhere_and_no_block_is_cut_for_it() {
             assert_eq!(cluster.certified(node), tip, "node {node} of {count}");
             let stored = cluster.store(node).newest_certificate().unwrap().unwrap();
             let end = cluster.chain_tip(node);
-            certificate::judge(&stored, end.header(), end.membership()).unwrap();
+            certificate::verify(&stored, end.header(), end.membership()).unwrap();
         }
         cluster.run(3_000);
         assert_eq!(cluster.tip(leader), tip, "an idle network cuts no blocks");
@@ -304,7 +304,7 @@ fn a_node_stops_where_a_majority_has_signed_against_what_it_has_committed_and_no
         cluster.store(honest).block_id(height).unwrap().map(|id| id.hash)
     );
 
-    let why = found.keep(cluster.store(honest));
+    let why = found.save_evidence(cluster.store(honest));
     let dir = cluster.store(honest).dir().parent().unwrap();
     let kept = std::fs::read(dir.join(format!("contradiction-{height}"))).unwrap();
     assert!(

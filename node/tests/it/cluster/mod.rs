@@ -28,7 +28,7 @@ use quipu_node::evidence::Files;
 use quipu_node::evidence::divergence::Divergence;
 use quipu_node::evidence::equivocation::Suspicion;
 use quipu_node::evidence::fork::Contradiction;
-use quipu_node::limits::{ENGINE_SETTINGS, REMEMBERED_BLOCKS};
+use quipu_node::limits::{CACHED_BLOCKS, ENGINE_SETTINGS};
 use quipu_node::membership::keyring::Keys;
 use quipu_node::protocol::block::ChainBlock;
 use quipu_node::protocol::peer::{MAX_PEER_FRAME_BYTES, PeerFrame, TransactionBytes};
@@ -308,7 +308,7 @@ impl Cluster {
     pub(crate) fn crowd_inspector(&mut self, node: usize) {
         let genesis = ChainTip::genesis(&self.genesis.block()).unwrap();
         let slot = self.slot(node);
-        for n in 0..=REMEMBERED_BLOCKS as u64 {
+        for n in 0..=CACHED_BLOCKS as u64 {
             let body = Body {
                 items: Items::Votes(Vec::new()),
                 certificate: None,
@@ -318,7 +318,7 @@ impl Cluster {
             let tip = Arc::new(genesis.extend(&block).unwrap());
             let running = self.members[node].running.as_mut().unwrap();
             let known = Known::of(&ChainBlock::new(block, tip)).unwrap();
-            running.inspector.remember(known);
+            running.inspector.cache_block(known);
         }
     }
 
@@ -432,7 +432,7 @@ impl Cluster {
                 entropy: &mut self.entropy,
             };
             running.replica.handle(&mut moment, event, &mut actions);
-            running.replica.flow(&mut moment, &mut actions);
+            running.replica.advance(&mut moment, &mut actions);
             running.replica.sign(&mut actions);
             for action in actions {
                 self.perform(node, action, &mut events);
@@ -447,12 +447,14 @@ impl Cluster {
             Action::Persist { seq, operations, sync } => {
                 for operation in &operations {
                     if let LogOperation::Append(blocks) = operation {
-                        blocks
-                            .iter()
-                            .for_each(|block| running.inspector.hear(ChainNews::Ends(Known::of(block).unwrap())));
+                        blocks.iter().for_each(|block| {
+                            running
+                                .inspector
+                                .on_tip_update(ChainNews::Ends(Known::of(block).unwrap()))
+                        });
                     }
                 }
-                let changes: Vec<LogChange> = operations.into_iter().flat_map(log_writer::changes).collect();
+                let changes: Vec<LogChange> = operations.into_iter().flat_map(log_writer::to_log_changes).collect();
                 running.store.write_log(&changes, sync).unwrap();
                 running.durable = Some(seq);
                 events.push_back(Event::Persisted { seq });
@@ -479,7 +481,7 @@ impl Cluster {
                 }
                 _ => self.send(node, to, session, frame),
             },
-            Action::Recall(end) => running.inspector.hear(ChainNews::Meets(end)),
+            Action::Recall(end) => running.inspector.on_tip_update(ChainNews::Meets(end)),
             Action::Execute { height, block } => {
                 if let Some(stalled) = &mut running.stalled {
                     stalled.push_back((height, block));
@@ -515,7 +517,7 @@ impl Cluster {
                 assert!(member.receipts.insert(ticket, receipt).is_none(), "answered twice");
             }
             Action::AnswerFromIndex { ticket, id } => {
-                let receipt = quipu_node::mempool::admission::find(&running.store, id)
+                let receipt = quipu_node::mempool::admission::find_transaction_status(&running.store, id)
                     .unwrap()
                     .unwrap();
                 member.receipts.insert(ticket, receipt);
@@ -569,7 +571,7 @@ impl Cluster {
     pub(crate) fn shown(&mut self, from: usize, to: usize, frame: PeerFrame) -> Passed {
         let (slot, session) = (self.slot(from), self.sessions[&(from.min(to), from.max(to))]);
         let running = self.members[to].running.as_mut().unwrap();
-        let passed = peer_inbound::pass(&mut running.inspector, &running.stored, slot, session, frame);
+        let passed = peer_inbound::validate_frame(&mut running.inspector, &running.stored, slot, session, frame);
         self.hear_of_lies(to);
         passed
     }
@@ -580,24 +582,29 @@ impl Cluster {
             "node {node} suspects: {suspicion:?}"
         );
         let running = self.members[node].running.as_mut().unwrap();
-        let guilty = running.evidence.take(suspicion).unwrap();
+        let guilty = running.evidence.examine(suspicion).unwrap();
         self.accused.extend(guilty.map(|guilty| (node, guilty)));
     }
 
     /// A node looks whether a majority has certified by now what shows a false result to be one.
     pub(crate) fn look_again(&mut self, node: usize) {
         let running = self.members[node].running.as_mut().unwrap();
-        let found = running.evidence.look_again().unwrap();
+        let found = running.evidence.recheck_pending().unwrap();
         self.accused.extend(found.into_iter().map(|guilty| (node, guilty)));
     }
 
     fn hear_of_lies(&mut self, node: usize) {
-        let suspicions = self.members[node].running.as_mut().unwrap().inspector.suspicions();
+        let suspicions = self.members[node]
+            .running
+            .as_mut()
+            .unwrap()
+            .inspector
+            .take_evidence_candidates();
         suspicions
             .into_iter()
             .for_each(|suspicion| self.suspect(node, suspicion));
         let running = self.members[node].running.as_mut().unwrap();
-        if let Some(found) = running.inspector.contradiction() {
+        if let Some(found) = running.inspector.take_fork() {
             self.handle(node, Event::Contradicted(Box::new(found)));
         }
     }
@@ -628,7 +635,7 @@ impl Cluster {
             return true;
         };
         let frame = codec::decode::<PeerFrame>(&bytes, MAX_PEER_FRAME_BYTES).unwrap();
-        let passed = peer_inbound::pass(&mut running.inspector, &running.stored, from, session, frame);
+        let passed = peer_inbound::validate_frame(&mut running.inspector, &running.stored, from, session, frame);
         self.hear_of_lies(to);
         match passed {
             Passed::On(event) => self.handle(to, event),

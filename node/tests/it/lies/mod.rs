@@ -112,7 +112,7 @@ fn whoever_hears_of_another_certified_history_of_a_leader_stops_and_names_the_li
         cluster.accused
     );
     assert!(cluster.accused.iter().all(|(_, guilty)| guilty.slot == slot));
-    let why = found.keep(cluster.store(node));
+    let why = found.save_evidence(cluster.store(node));
     let said = kept_by(&cluster, node);
     assert!(!said.is_empty() && said.iter().all(|said| why.contains(said)), "{why}");
 }
@@ -358,7 +358,7 @@ fn a_node_whose_own_state_is_wrong_stops_with_both_results_and_the_block() {
     );
     assert!(cluster.diverged.iter().all(|(node, _)| *node == wrong));
     assert_eq!((&cluster.accused, cluster.contradicted.len()), (&Vec::new(), 0));
-    let why = found.keep(cluster.store(wrong));
+    let why = found.save_evidence(cluster.store(wrong));
     let path = cluster
         .store(wrong)
         .dir()
@@ -370,7 +370,9 @@ fn a_node_whose_own_state_is_wrong_stops_with_both_results_and_the_block() {
     assert_eq!(ruling.certified.executed, found.named.executed);
     assert_eq!(ruling.held, Side::Result(found.found));
     assert!(
-        ruling.to_string().ends_with("This does not prove that any particular node misbehaved"),
+        ruling
+            .to_string()
+            .ends_with("This does not prove that any particular node misbehaved"),
         "{ruling}"
     );
 }

@@ -69,8 +69,8 @@ impl Derived {
         let (id, header) = (block.id(), block.header());
         assert_eq!(header.previous, self.last.hash, "blocks are executed in order");
         let Ok(effects) = execute::execute(self, block, membership);
-        let Ok(entries) = journal::entries(&mut self.places, id.height, &effects.changes);
-        self.journal.keep(&mut self.places, &entries);
+        let Ok(entries) = journal::entries_for_block(&mut self.places, id.height, &effects.changes);
+        self.journal.append_in_memory(&mut self.places, &entries);
         let kept = membership.parameters.state_proofs;
         let root = if kept { self.journal.root() } else { Hash::ZERO };
         self.progress = self.progress.after(&effects, root);
@@ -155,7 +155,7 @@ impl StateView for Derived {
     type Error = Infallible;
 
     fn values(&self, keys: &[StateKey], digesting: Digesting) -> Result<Vec<Option<Held>>, Infallible> {
-        let held = |key| self.state.get(key).map(|stored| digesting.held(stored.clone()));
+        let held = |key| self.state.get(key).map(|stored| digesting.prior_value(stored.clone()));
         Ok(keys.iter().map(held).collect())
     }
 

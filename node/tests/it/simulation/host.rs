@@ -227,7 +227,7 @@ impl Participant for Host {
         let restart = load::read(image, derived.executed(), &begins, now, entropy).unwrap();
         let verified = Arc::new(VerifiedMemory::default());
         let inspector = Inspector::new(slot, Arc::clone(&verified), restart.base, restart.blocks.into_iter())
-            .remembering(setup.dose.remembered);
+            .with_cache_limit(setup.dose.remembered);
         setup.clients.borrow_mut().started(slot);
         let tip = image.links.last().unwrap().id.height;
         Self {
@@ -360,7 +360,7 @@ impl Host {
         self.work(entropy, disk, lets_flow, effects)?;
         if self
             .stops_at
-            .is_some_and(|until| self.now >= until || !self.replica.hands_over())
+            .is_some_and(|until| self.now >= until || !self.replica.can_transfer_leadership())
         {
             effects.push(Effect::Restart(1 + entropy.below(1_500)));
         }
@@ -453,7 +453,7 @@ impl Host {
             if lets_flow {
                 let mut actions = std::mem::take(&mut self.actions);
                 let (replica, mut moment) = self.moment(entropy);
-                replica.flow(&mut moment, &mut actions);
+                replica.advance(&mut moment, &mut actions);
                 replica.sign(&mut actions);
                 self.actions = actions;
             }

@@ -20,7 +20,7 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::rules::{self, Ancestors};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::protocol::block::{ChainBlock, configuration};
+use quipu_node::protocol::block::{ChainBlock, to_configuration};
 use quipu_node::start::load::Stored;
 
 use super::derived::Derived;
@@ -221,7 +221,7 @@ impl Image {
         }
         // Block 0 names the members whom the oracle begins with.
         let membership = match &block.body().items {
-            Items::Membership(record) if header.height > Height::ZERO => Some(configuration(record.membership())),
+            Items::Membership(record) if header.height > Height::ZERO => Some(to_configuration(record.membership())),
             _ => None,
         };
         self.links.push(Link {

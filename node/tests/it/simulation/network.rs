@@ -10,7 +10,7 @@ use quipu_consensus::engine::Settings;
 use quipu_consensus::simulator::checkers::Violation;
 use quipu_consensus::simulator::random::Random;
 use quipu_consensus::simulator::run::{Options, Report, run};
-use quipu_node::limits::{ENGINE_SETTINGS, REMEMBERED_BLOCKS};
+use quipu_node::limits::{CACHED_BLOCKS, ENGINE_SETTINGS};
 
 use super::clients::Clients;
 use super::host::{Dose, Host, Setup, text_of};
@@ -63,7 +63,7 @@ fn dose(random: &mut Random, seed: u64) -> Dose {
             ms => -ms,
         },
         remembered: match sometimes(300, 1, 40) {
-            0 => REMEMBERED_BLOCKS,
+            0 => CACHED_BLOCKS,
             few => usize::try_from(few).unwrap(),
         },
         clock_jumps: false,
@@ -98,7 +98,7 @@ pub(crate) fn simulate_for(seed: u64, ms: u64, chosen: impl FnOnce(Options) -> O
         dose: dose(&mut random, seed),
         clients: Rc::clone(&clients),
     };
-    clients.borrow_mut().forgetful = setup.dose.remembered < REMEMBERED_BLOCKS;
+    clients.borrow_mut().forgetful = setup.dose.remembered < CACHED_BLOCKS;
     let options = chosen(options(&settings, seed, ms));
     let ran = catch_unwind(AssertUnwindSafe(|| run::<Host>(setup, configuration, seed, options)));
     let mut report = ran.unwrap_or_else(|panic| panicked(seed, panic.as_ref()));

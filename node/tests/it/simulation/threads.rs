@@ -33,10 +33,10 @@ impl Host {
         let dose = self.setup.dose;
         if let Some((from, item)) = self.inspecting.next() {
             let passed = self.inspect(disk, from, item)?;
-            if let Some(suspicion) = self.inspector.suspicions().first() {
+            if let Some(suspicion) = self.inspector.take_evidence_candidates().first() {
                 return violation("honest", format!("{} suspects: {suspicion:?}", self.node.slot));
             }
-            let contradiction = self.inspector.contradiction().map(Box::new).map(Event::Contradicted);
+            let contradiction = self.inspector.take_fork().map(Box::new).map(Event::Contradicted);
             let outcome = contradiction.into_iter().chain(passed).collect();
             let until = self.until(entropy, dose.inspect_ms, effects);
             self.inspecting.begin(until, outcome);
@@ -97,13 +97,15 @@ impl Host {
     }
 
     fn inspect(&mut self, disk: &Image, from: Slot, item: FromPeer) -> Result<Option<Event>, Violation> {
-        self.chain_news.drain(..).for_each(|news| self.inspector.hear(news));
+        self.chain_news
+            .drain(..)
+            .for_each(|news| self.inspector.on_tip_update(news));
         let (session, frame) = match item {
             FromPeer::Up(session) => return Ok(Some(Event::PeerUp { peer: from, session })),
             FromPeer::Down(session) => return Ok(Some(Event::PeerDown { peer: from, session })),
             FromPeer::Frame(session, frame) => (session, Rc::unwrap_or_clone(frame)),
         };
-        match peer_inbound::pass(&mut self.inspector, disk, from, session, frame) {
+        match peer_inbound::validate_frame(&mut self.inspector, disk, from, session, frame) {
             Passed::On(event) => Ok(Some(event)),
             Passed::ToAdmission(transactions) => {
                 let bytes = transactions.into_iter().map(TransactionBytes::into_vec);

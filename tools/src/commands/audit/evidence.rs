@@ -9,15 +9,15 @@ use clap::{Args, Subcommand};
 use quipu_crypto::id::BlockId;
 use quipu_ledger::block::{Block, Executed};
 use quipu_ledger::evidence::{Evidence as Proof, Guilty, Overruled, Ruling, Said, Side};
-use quipu_ledger::limits::{MAX_EVIDENCE_BYTES, MAX_IMAGE_MANIFEST_BYTES};
+use quipu_ledger::limits::{MAX_EVIDENCE_BYTES, MAX_SNAPSHOT_MANIFEST_BYTES};
 use quipu_ledger::sync::SignedManifest;
 use quipu_ledger::verify::{self, ImageVerdict};
 use serde_json::{Value, json};
 
-use crate::commands::audit::verify::{verdict, watched};
+use crate::commands::audit::verify::{require_no_findings, with_progress};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
-use crate::output::format::with;
+use crate::output::format::with_fields;
 use crate::rpc::certification;
 use crate::session::offline::Offline;
 
@@ -53,43 +53,50 @@ impl Evidence {
 
 impl Verify {
     fn run(&self, output: Output) -> Result<(), Failure> {
-        let (bytes, genesis) = self.offline.read(MAX_EVIDENCE_BYTES.max(MAX_IMAGE_MANIFEST_BYTES))?;
+        let (bytes, genesis) = self.offline.read(MAX_EVIDENCE_BYTES.max(MAX_SNAPSHOT_MANIFEST_BYTES))?;
         if let Ok(overruled) = Overruled::decode(&bytes) {
             let ruling = overruled
                 .verify(&genesis)
-                .map_err(|fault| self.refused(&format!("the evidence proves nothing: {fault}")))?;
-            return output.data(&ruling_json(&ruling), format!("proven        {ruling}"));
+                .map_err(|fault| self.invalid_evidence(&format!("the evidence proves nothing: {fault}")))?;
+            return output.data(&halt_json(&ruling), format!("proven        {ruling}"));
         }
         let guilty = match (Proof::decode(&bytes), SignedManifest::decode(&bytes)) {
-            (Err(_), Ok(signed)) => self.signer_of_false(signed, &genesis, output)?,
-            (Err(error), Err(_)) => return Err(self.refused(&format!("not evidence: {error}"))),
+            (Err(_), Ok(signed)) => self.verify_snapshot_evidence(signed, &genesis, output)?,
+            (Err(error), Err(_)) => return Err(self.invalid_evidence(&format!("not evidence: {error}"))),
             (Ok(evidence), _) => evidence
                 .verify(&genesis)
-                .map_err(|fault| self.refused(&format!("the evidence proves nothing: {fault}")))?,
+                .map_err(|fault| self.invalid_evidence(&format!("the evidence proves nothing: {fault}")))?,
         };
-        output.data(&guilty_json(&guilty), guilty_text(&guilty))
+        output.data(&misbehaviour_json(&guilty), misbehaviour_text(&guilty))
     }
 
     /// Checks a signed snapshot manifest against the `--copy` chain, and identifies its signer if the snapshot is
     /// wrong.
-    fn signer_of_false(&self, signed: SignedManifest, genesis: &Block, output: Output) -> Result<Guilty, Failure> {
+    fn verify_snapshot_evidence(
+        &self,
+        signed: SignedManifest,
+        genesis: &Block,
+        output: Output,
+    ) -> Result<Guilty, Failure> {
         let Some(copy) = &self.copy else {
             let text = "the evidence is a state snapshot, which can only be checked against the chain";
             return Err(Failure::new(Exit::Usage, "needs_copy", text).hint("pass a copy of the chain with --copy DIR"));
         };
-        let (report, found) = watched(output, |progress| verify::judge_image(copy, genesis, signed, progress))?;
-        verdict(&report)?;
+        let (report, found) = with_progress(output, |progress| {
+            verify::verify_snapshot(copy, genesis, signed, progress)
+        })?;
+        require_no_findings(&report)?;
         match found {
             ImageVerdict::False(guilty) => Ok(*guilty),
-            ImageVerdict::True => Err(self.refused("the snapshot matches the state of this chain")),
-            ImageVerdict::Open => Err(self.refused(
+            ImageVerdict::True => Err(self.invalid_evidence("the snapshot matches the state of this chain")),
+            ImageVerdict::Open => Err(self.invalid_evidence(
                 "the copy cannot confirm or refute the snapshot: it has a different block at that height, \
                      ends earlier, or has no node with the signer's key",
             )),
         }
     }
 
-    fn refused(&self, why: &str) -> Failure {
+    fn invalid_evidence(&self, why: &str) -> Failure {
         let message = format!("{}: {why}", self.offline.name());
         Failure::new(Exit::Verification, "false_evidence", message)
             .hint("do not treat this file as evidence against any node")
@@ -98,7 +105,7 @@ impl Verify {
 
 /// The JSON form of a verified halt proof: what the quorum signed, what the halted node had, and any proven
 /// misbehaviour.
-fn ruling_json(ruling: &Ruling) -> Value {
+fn halt_json(ruling: &Ruling) -> Value {
     let result = |executed: &Executed| {
         json!({
             "height": executed.height.to_string(),
@@ -111,7 +118,7 @@ fn ruling_json(ruling: &Ruling) -> Value {
         Side::Block(hash, own) => {
             let held = json!({"height": naming.height.to_string(), "hash": hash.to_string()});
             let held = match own {
-                Some(own) => with(held, certification::fields(own)),
+                Some(own) => with_fields(held, certification::json_fields(own)),
                 None => held,
             };
             ("block", block_json(naming), held)
@@ -122,10 +129,10 @@ fn ruling_json(ruling: &Ruling) -> Value {
         "differs": differs,
         "signed": said,
         "held": held,
-        "guilty": ruling.guilty.iter().map(guilty_json).collect::<Vec<_>>(),
+        "guilty": ruling.guilty.iter().map(misbehaviour_json).collect::<Vec<_>>(),
         "words": ruling.to_string(),
     });
-    with(json, certification::fields(&ruling.certified))
+    with_fields(json, certification::json_fields(&ruling.certified))
 }
 
 fn block_json(block: &BlockId) -> Value {
@@ -133,17 +140,17 @@ fn block_json(block: &BlockId) -> Value {
     json!({"height": height.to_string(), "term": term.to_string(), "hash": hash.to_string()})
 }
 
-fn guilty_text(guilty: &Guilty) -> String {
+fn misbehaviour_text(guilty: &Guilty) -> String {
     format!(
         "proven        {guilty}\nwhy           {}\nnode          slot {}, key {}",
-        why(&guilty.said),
+        violated_rule(&guilty.said),
         guilty.slot,
         guilty.key
     )
 }
 
 /// The protocol rule that the signed statements violate.
-const fn why(said: &Said) -> &'static str {
+const fn violated_rule(said: &Said) -> &'static str {
     match said {
         Said::Blocks { .. } => "a leader creates one block per height in its term, and only one opening block",
         Said::Votes { .. } => "a voter votes for one candidate in a term",
@@ -153,7 +160,7 @@ const fn why(said: &Said) -> &'static str {
     }
 }
 
-fn guilty_json(guilty: &Guilty) -> Value {
+fn misbehaviour_json(guilty: &Guilty) -> Value {
     let block = block_json;
     let said = match &guilty.said {
         Said::Blocks { first, second } | Said::Stored { first, second } => json!([block(first), block(second)]),

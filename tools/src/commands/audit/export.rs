@@ -49,37 +49,37 @@ enum Format {
 /// An export in progress.
 enum Draft {
     Blocks(Writer<Target>),
-    Lines(Target),
+    Ndjson(Target),
 }
 
 impl Export {
     pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
         let target = Target::open(self.out.as_deref(), self.format == Format::Ndjson)?;
-        let chain = Chain::open(&self.dir).map_err(not_exported)?;
+        let chain = Chain::open(&self.dir).map_err(open_error)?;
         let shown = Progress::new(output, "blocks", 0);
         let transactions = self.write(&chain, target, &shown)?;
         drop(shown);
-        self.tell(chain.last(), transactions, output)
+        self.print_summary(chain.last(), transactions, output)
     }
 
     /// Writes the chain, and counts its transactions.
     fn write(&self, chain: &Chain, target: Target, shown: &Progress) -> Result<u64, Failure> {
         let unwritten = |error: io::Error| match &self.out {
             Some(file) => Failure::file(file, "write", &error),
-            None => output::unwritten(&error),
+            None => output::stdout_error(&error),
         };
-        let mut draft = Draft::begin(self.format, target).map_err(unwritten)?;
+        let mut draft = Draft::new(self.format, target).map_err(unwritten)?;
         let total = chain.last().height.next().get();
         let mut transactions = 0_u64;
         for exported in chain.blocks() {
-            let (block, certificate) = exported.map_err(not_read)?;
+            let (block, certificate) = exported.map_err(read_error)?;
             let count = u64::try_from(block.transactions().len()).unwrap_or(u64::MAX);
             transactions = transactions.saturating_add(count);
             let done = block.header().height.next().get();
             match &mut draft {
                 Draft::Blocks(writer) => writer.put(&block, certificate),
-                Draft::Lines(target) => {
-                    let outcomes = chain.outcomes(block.header().height).map_err(not_read)?;
+                Draft::Ndjson(target) => {
+                    let outcomes = chain.outcomes(block.header().height).map_err(read_error)?;
                     let outcomes = outcomes.unwrap_or_default();
                     ndjson::write(&Executed { block, outcomes }, target)
                 }
@@ -87,11 +87,11 @@ impl Export {
             .map_err(unwritten)?;
             shown.set(done, total);
         }
-        draft.end().map_err(unwritten)?;
+        draft.finish().map_err(unwritten)?;
         Ok(transactions)
     }
 
-    fn tell(&self, last: BlockId, transactions: u64, output: Output) -> Result<(), Failure> {
+    fn print_summary(&self, last: BlockId, transactions: u64, output: Output) -> Result<(), Failure> {
         let text = format!(
             "last block    {} {}\ntransactions  {transactions}",
             last.height, last.hash
@@ -115,22 +115,22 @@ impl Export {
 }
 
 impl Draft {
-    fn begin(format: Format, target: Target) -> io::Result<Self> {
+    fn new(format: Format, target: Target) -> io::Result<Self> {
         match format {
             Format::Blocks => Writer::begin(target).map(Self::Blocks),
-            Format::Ndjson => Ok(Self::Lines(target)),
+            Format::Ndjson => Ok(Self::Ndjson(target)),
         }
     }
 
-    fn end(self) -> io::Result<()> {
+    fn finish(self) -> io::Result<()> {
         match self {
-            Self::Blocks(writer) => writer.end()?.keep(),
-            Self::Lines(target) => target.keep(),
+            Self::Blocks(writer) => writer.end()?.finish(),
+            Self::Ndjson(target) => target.finish(),
         }
     }
 }
 
-fn not_exported(error: ChainError) -> Failure {
+fn open_error(error: ChainError) -> Failure {
     let elsewhere = "export from a node that has the full history; `quipu network status` shows which nodes do";
     match error {
         ChainError::Place(error @ VerifyError::InUse { .. }) => {
@@ -142,18 +142,18 @@ fn not_exported(error: ChainError) -> Failure {
             Failure::general("not_opened", error)
         }
         ChainError::Open(error) if error.is_environmental() => Failure::environment(error),
-        _ => wrong(error),
+        _ => corruption_error(error),
     }
 }
 
-fn not_read(error: StoreError) -> Failure {
+fn read_error(error: StoreError) -> Failure {
     if error.is_environmental() {
         return Failure::environment(error);
     }
-    wrong(error)
+    corruption_error(error)
 }
 
-fn wrong(error: impl std::fmt::Display) -> Failure {
+fn corruption_error(error: impl std::fmt::Display) -> Failure {
     Failure::new(Exit::Verification, "damaged", error)
         .hint("the export is incomplete; `quipu verify` lists all problems in the source directory")
 }

@@ -10,10 +10,10 @@ use quipu_ledger::backup::MANIFEST_FILE;
 use quipu_node::config::staging::Staging;
 use serde_json::json;
 
-use crate::commands::audit::verify::{Against, open_export, report_json, report_text, verdict};
+use crate::commands::audit::verify::{Against, open_export, report_json, report_text, require_no_findings};
 use crate::error::{ENVIRONMENT_HINT, Failure};
 use crate::output::Output;
-use crate::output::format::with;
+use crate::output::format::with_fields;
 
 /// Create a copy of the chain from an export, fully verifying it in the process.
 #[derive(Args, Debug)]
@@ -58,14 +58,14 @@ impl Import {
         if !report.ok() {
             drop(staging);
             output.data(&report_json(&report), report_text(&report))?;
-            return verdict(&report).map_err(|failure| Failure {
+            return require_no_findings(&report).map_err(|failure| Failure {
                 hint: "nothing was imported; get an export from another organisation".to_owned(),
                 ..failure
             });
         }
         staging.publish(MANIFEST_FILE).map_err(failed)?;
         let dir = self.dir.display();
-        let json = with(report_json(&report), [("dir", json!(self.dir))]);
+        let json = with_fields(report_json(&report), [("dir", json!(self.dir))]);
         let text = format!("imported      into {dir}\n{}", report_text(&report));
         output.done(&json, text, format_args!("the copy {dir} was created"))
     }

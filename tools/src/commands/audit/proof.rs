@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use quipu_client::protocol::{Answer, Call, Entry};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
-use quipu_ledger::display::in_line;
+use quipu_ledger::display::escape_inline;
 use quipu_ledger::limits::MAX_PROOF_BYTES;
 use quipu_ledger::proof::{ProvenState, Question, StateProof};
 use serde_json::{Value, json};
@@ -18,12 +18,12 @@ use serde_json::{Value, json};
 use crate::args::{Global, Reading};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
-use crate::output::format::{bytes_json, read_block_name, read_duration, with};
+use crate::output::format::{bytes_json, read_block_ref, read_duration, with_fields};
 use crate::output::json::entry_json;
 use crate::rpc::certification;
-use crate::rpc::certification::{Demanded, Verdict, refused};
+use crate::rpc::certification::{Demanded, Verdict, verification_error};
 use crate::session::offline::Offline;
-use crate::session::{READ_TIMEOUT, Session, unexpected};
+use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// Verify state proofs, which prove a key's value or its absence to third parties.
 #[derive(Debug, Subcommand)]
@@ -54,7 +54,7 @@ pub(crate) struct Proving {
     #[arg(long, value_name = "FILE", requires = "proof")]
     pub(crate) out: Option<PathBuf>,
     /// Prove the voter set starting from this trusted block. Verifiers must pass the same block with --trust.
-    #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name, requires = "proof")]
+    #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_ref, requires = "proof")]
     trust: Option<(Height, Hash)>,
     /// Require a state certified at most this long ago, by this machine's clock, so that a node cannot hide later
     /// changes (default: no limit). An idle network is asked for a fresh block.
@@ -87,8 +87,8 @@ impl Verify {
                 .hint("do not rely on it; get it again with `quipu get --proof --out`")
         })?;
         let proven = proof
-            .verify(&genesis, &self.demanded.demands())
-            .map_err(|fault| refused(&from, "proof", &fault))?;
+            .verify(&genesis, &self.demanded.policy())
+            .map_err(|fault| verification_error(&from, "proof", &fault))?;
         output.data(&state_json(&proven), state_text(&proven))
     }
 }
@@ -96,7 +96,7 @@ impl Verify {
 impl Proving {
     /// Fetches and verifies a proof for `question` at height `at`, or for the latest state. Waits for a certificate if
     /// necessary.
-    pub(crate) async fn ask(
+    pub(crate) async fn fetch_proof(
         &self,
         (session, global, reading): (&Session, &Global, &Reading),
         question: &Question,
@@ -113,18 +113,18 @@ impl Proving {
         };
         let what = at.map_or_else(|| "the state".to_owned(), |at| format!("block {at}"));
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-        let fetch = async |wait| match certification::ask(session, call.clone(), wait, &what).await? {
+        let fetch = async |wait| match certification::request_certified(session, call.clone(), wait, &what).await? {
             Answer::StateProof { proof } => self.verify(session, proof.into_vec()),
-            Answer::NotFound { height } => Err(not_yet(&what, height)),
-            other => Err(unexpected(&other)),
+            Answer::NotFound { height } => Err(not_executed_error(&what, height)),
+            other => Err(unexpected_response(&other)),
         };
         // A fresh block does not make the state at a fixed height any more recent.
         let max_age = self.max_age.filter(|_| at.is_none());
         let (state, bytes) = certification::fetch_fresh(session, max_age, wait, fetch)
             .await?
-            .map_err(|fault| refused("the node's response", "proof", &fault))?;
+            .map_err(|fault| verification_error("the node's response", "proof", &fault))?;
         if state.question != *question || at.is_some_and(|at| at != state.height) {
-            return Err(odd(&format!("it proves a different query: {state}")));
+            return Err(invalid_response(&format!("it proves a different query: {state}")));
         }
         if let Some(path) = &self.out {
             std::fs::write(path, &bytes).map_err(|error| Failure::file(path, "write", &error))?;
@@ -137,17 +137,18 @@ impl Proving {
     }
 
     fn verify(&self, session: &Session, bytes: Vec<u8>) -> Result<Verdict<(ProvenState, Vec<u8>)>, Failure> {
-        let proof = StateProof::decode(&bytes).map_err(|error| odd(&format!("it is not a state proof: {error}")))?;
+        let proof = StateProof::decode(&bytes)
+            .map_err(|error| invalid_response(&format!("it is not a state proof: {error}")))?;
         let verdict = proof.verify(
             &session.genesis.block(),
-            &certification::demands(self.trust, self.max_age),
+            &certification::verify_policy(self.trust, self.max_age),
         );
         Ok(verdict.map(|state| (state, bytes)))
     }
 }
 
 /// The error for a read at a height that has not been executed yet.
-pub(crate) fn not_yet(what: &str, last: Height) -> Failure {
+pub(crate) fn not_executed_error(what: &str, last: Height) -> Failure {
     let text = format!("{what} is not executed yet; the last executed block is {last}");
     Failure::new(Exit::NotFound, "not_found", text).hint("`quipu block show` shows the last executed height")
 }
@@ -157,9 +158,9 @@ impl Proven {
     pub(crate) fn json(&self) -> Value {
         let height = json!({"height": self.state.height.to_string(), "bytes": self.bytes.to_string()});
         let file = self.file.as_ref().map(|file| file.display().to_string());
-        with(
-            with(height, [("file", json!(file))]),
-            certification::fields(&self.state.certified),
+        with_fields(
+            with_fields(height, [("file", json!(file))]),
+            certification::json_fields(&self.state.certified),
         )
     }
 
@@ -173,7 +174,7 @@ impl Proven {
     }
 }
 
-fn odd(text: &str) -> Failure {
+fn invalid_response(text: &str) -> Failure {
     Failure::general("protocol", format!("the node sent an invalid response: {text}")).hint("ask another node")
 }
 
@@ -195,20 +196,20 @@ fn state_json(proven: &ProvenState) -> Value {
     let entries = proven.entries.iter().cloned().map(Entry::from);
     let json = json!({
         "height": proven.height.to_string(),
-        "asked": with(question, [("namespace", json!(namespace))]),
+        "asked": with_fields(question, [("namespace", json!(namespace))]),
         "entries": entries.map(|entry| entry_json(namespace, &entry)).collect::<Vec<_>>(),
         "next": proven.next.as_ref().map(|next| bytes_json(next)),
     });
-    with(json, certification::fields(&proven.certified))
+    with_fields(json, certification::json_fields(&proven.certified))
 }
 
 fn state_text(proven: &ProvenState) -> String {
     let mut text = format!("proven        {proven}");
     if matches!(proven.question, Question::Prefix { .. }) {
         for entry in &proven.entries {
-            let (key, value) = (in_line(&entry.key), in_line(&entry.value));
+            let (key, value) = (escape_inline(&entry.key), escape_inline(&entry.value));
             text.push_str(&format!("\nentry         {key}\t{value}"));
         }
     }
-    text + &certification::lines(&proven.certified)
+    text + &certification::text_lines(&proven.certified)
 }

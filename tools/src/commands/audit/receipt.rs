@@ -4,7 +4,7 @@ mod get;
 mod verify;
 
 use clap::Subcommand;
-use quipu_ledger::display::in_line;
+use quipu_ledger::display::escape_inline;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::receipt::Proven;
 use quipu_ledger::result::{Outcome, Reason};
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::args::Global;
 use crate::error::Failure;
-use crate::output::format::{bytes_json, with};
+use crate::output::format::{bytes_json, with_fields};
 use crate::output::{Output, describe};
 use crate::rpc::certification;
 
@@ -54,22 +54,22 @@ fn proven_json(proven: &Proven) -> Value {
         "status": if reason.is_none() { "applied" } else { "failed" },
         "reason": reason.map(Reason::code),
         "failed_operation": describe::failed_operation(proven.outcome).map(|index| index.to_string()),
-        "last_word": reason.is_none_or(Reason::is_last_word),
+        "last_word": reason.is_none_or(Reason::is_definitive),
         "height": proven.version.height.to_string(),
         "position": proven.version.position.to_string(),
         "sender": body.sender.to_string(),
         "operations": operations_json(&body.operations),
         "memo": bytes_json(&body.memo),
     });
-    with(json, certification::fields(&proven.certified))
+    with_fields(json, certification::json_fields(&proven.certified))
 }
 
 fn operation_text(operation: &Operation) -> String {
     match operation {
         Operation::Put { namespace, key, value } => {
-            format!("in {namespace}, set {} to {}", in_line(key), in_line(value))
+            format!("in {namespace}, set {} to {}", escape_inline(key), escape_inline(value))
         }
-        Operation::Delete { namespace, key } => format!("in {namespace}, delete {}", in_line(key)),
+        Operation::Delete { namespace, key } => format!("in {namespace}, delete {}", escape_inline(key)),
         Operation::Require {
             namespace,
             key,
@@ -79,9 +79,9 @@ fn operation_text(operation: &Operation) -> String {
                 Condition::Absent => "is absent".to_owned(),
                 Condition::Present => "is present".to_owned(),
                 Condition::Version(version) => format!("has version {}.{}", version.height, version.position),
-                Condition::Value(value) => format!("is {}", in_line(value)),
+                Condition::Value(value) => format!("is {}", escape_inline(value)),
             };
-            format!("in {namespace}, only if {} {wanted}", in_line(key))
+            format!("in {namespace}, only if {} {wanted}", escape_inline(key))
         }
     }
 }
@@ -92,5 +92,5 @@ fn proven_text(proven: &Proven) -> String {
     for operation in &body.operations {
         text.push_str(&format!("\noperation     {}", operation_text(operation)));
     }
-    text + &certification::lines(&proven.certified)
+    text + &certification::text_lines(&proven.certified)
 }

@@ -24,10 +24,10 @@ use self::source::{Asker, Place};
 use crate::args::{Global, Identity};
 use crate::error::{ENVIRONMENT_HINT, Exit, Failure};
 use crate::output::Output;
-use crate::output::format::{read_block_name, with};
+use crate::output::format::{read_block_ref, with_fields};
 use crate::output::progress::Progress;
 use crate::rpc::recoveries;
-use crate::session::{CLIENT_KEY_FILE, READ_TIMEOUT, no_key, passphrase, read_genesis};
+use crate::session::{CLIENT_KEY_FILE, READ_TIMEOUT, missing_key_error, passphrase, read_genesis};
 
 /// Verify a stopped node, a copy or an export offline, verify a running node's chain, or compare two of these.
 #[derive(Args, Debug)]
@@ -78,7 +78,7 @@ pub(crate) struct Against {
     #[arg(long, value_name = "FILE")]
     genesis: PathBuf,
     /// A block that the copy must contain. Detects a copy that is valid but truncated.
-    #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name)]
+    #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_ref)]
     expect: Option<(Height, Hash)>,
     /// Stop after this many findings.
     #[arg(long, value_name = "N", default_value_t = 100)]
@@ -88,8 +88,8 @@ pub(crate) struct Against {
 impl Verify {
     pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         let genesis = read_genesis(&self.check.against.genesis)?;
-        let asker = || self.asker(global);
-        let place = Place::find(&self.copy, &genesis)?;
+        let asker = || self.remote_access(global);
+        let place = Place::resolve(&self.copy, &genesis)?;
         if let (Place::Export(file), Some(_)) = (&place, &self.other)
             && !file.is_file()
         {
@@ -103,7 +103,7 @@ impl Verify {
             std::fs::create_dir_all(dir).map_err(|error| Failure::file(dir, "create", &error))?;
         }
         // Compare first: it is quick, and an error then comes before the long verification.
-        let other = self.other.as_deref().map(|other| Place::find(other, &genesis));
+        let other = self.other.as_deref().map(|other| Place::resolve(other, &genesis));
         let other = other.transpose()?;
         let compared = other.map(|other| compare::compare(&place, &other, &asker, &genesis.block(), output));
         let compared = compared.transpose()?;
@@ -122,24 +122,26 @@ impl Verify {
         let (json, text) = (report_json(&report), report_text(&report));
         let Some(compared) = compared else {
             output.data(&json, text)?;
-            return self.check.verdict(&report);
+            return self.check.check_report(&report);
         };
-        let compared = Compared::of(compared, &report, &genesis.block(), self.evidence.as_deref())?;
+        let compared = Compared::new(compared, &report, &genesis.block(), self.evidence.as_deref())?;
         output.data(
-            &with(json, [("against", compared.json())]),
+            &with_fields(json, [("against", compared.json())]),
             text + &compared.text(&report),
         )?;
-        self.check.verdict(&report)?;
-        compared.verdict()
+        self.check.check_report(&report)?;
+        compared.check()
     }
 
     /// The settings for querying running nodes. Uses `--key`, or else the `client.key` next to the genesis file.
-    fn asker(&self, global: &Global) -> Result<Asker, Failure> {
+    fn remote_access(&self, global: &Global) -> Result<Asker, Failure> {
         let given = self.identity.key.clone().filter(|path| !path.as_os_str().is_empty());
         let own = self.check.against.genesis.with_file_name(CLIENT_KEY_FILE);
-        let key = given.or_else(|| own.is_file().then_some(own)).ok_or_else(no_key)?;
+        let key = given
+            .or_else(|| own.is_file().then_some(own))
+            .ok_or_else(missing_key_error)?;
         Ok(Asker {
-            key: passphrase::open(&key)?,
+            key: passphrase::load_secret_key(&key)?,
             contacts: global.contacts(),
             wait: global.timeout.unwrap_or(READ_TIMEOUT),
         })
@@ -187,12 +189,12 @@ impl Check {
             verifier(path, genesis, options, progress)
         })?;
         output.data(&report_json(&report), report_text(&report))?;
-        self.verdict(&report)
+        self.check_report(&report)
     }
 
     /// Fails if the report has findings, or if it proves less than the options require.
-    fn verdict(&self, report: &Report) -> Result<(), Failure> {
-        verdict(report)?;
+    fn check_report(&self, report: &Report) -> Result<(), Failure> {
+        require_no_findings(report)?;
         if report.partial && !self.partial {
             let text = "the copy lacks blocks that a full verification needs, so it was verified only in part";
             return Err(Failure::new(Exit::Verification, "partial", text)
@@ -242,12 +244,12 @@ impl Against {
         verifier: impl FnOnce(&Block, &mut dyn FnMut(verify::Progress)) -> Result<Report, E>,
     ) -> Result<Report, Failure> {
         let genesis = read_genesis(&self.genesis)?;
-        watched(output, |progress| verifier(&genesis.block(), progress)).map_err(E::into)
+        with_progress(output, |progress| verifier(&genesis.block(), progress)).map_err(E::into)
     }
 }
 
 /// Runs a verification with a progress bar, after raising the open-file limit.
-pub(crate) fn watched<T>(output: Output, work: impl FnOnce(&mut dyn FnMut(verify::Progress)) -> T) -> T {
+pub(crate) fn with_progress<T>(output: Output, work: impl FnOnce(&mut dyn FnMut(verify::Progress)) -> T) -> T {
     raise_open_file_limit();
     let shown = Progress::new(output, "blocks", 0);
     work(&mut |progress| {
@@ -312,7 +314,7 @@ impl From<VerifyError> for Failure {
 }
 
 /// Fails with exit code 3 if the report has findings.
-pub(crate) fn verdict(report: &Report) -> Result<(), Failure> {
+pub(crate) fn require_no_findings(report: &Report) -> Result<(), Failure> {
     let Some(first) = report.findings.first() else {
         return Ok(());
     };
@@ -348,9 +350,9 @@ pub(crate) fn report_json(report: &Report) -> Value {
 fn finding_json(finding: &Finding) -> Value {
     let json = json!({"kind": finding.kind, "detail": finding.detail});
     match &finding.place {
-        verify::Place::Height(height) => with(json, [("height", json!(height.to_string()))]),
-        verify::Place::Key(key) => with(json, [("key", json!(key))]),
-        verify::Place::File(name) => with(json, [("file", json!(name))]),
+        verify::Place::Height(height) => with_fields(json, [("height", json!(height.to_string()))]),
+        verify::Place::Key(key) => with_fields(json, [("key", json!(key))]),
+        verify::Place::File(name) => with_fields(json, [("file", json!(name))]),
         verify::Place::Copy => json,
     }
 }

@@ -18,7 +18,7 @@ use super::Workload;
 use super::keys::Chance;
 use super::presign::Plan;
 use crate::error::{Exit, Failure};
-use crate::rpc::submit::{Fate, settle};
+use crate::rpc::submit::{Fate, submit_until_final};
 
 /// What each account begins with.
 const BALANCE: u64 = 1_000_000;
@@ -74,14 +74,14 @@ async fn write(client: &Client, plan: &Plan, ranks: &[u64], wait: Duration) -> R
         }
     };
     let signed = plan.signer.sign(ranks.iter().map(put).collect(), Vec::new())?;
-    match settle(client, &signed, wait).await? {
+    match submit_until_final(client, &signed, wait).await? {
         Fate::Executed(receipt) if receipt.outcome == quipu_ledger::result::Outcome::Applied => Ok(()),
         Fate::Executed(receipt) => Err(Failure::general(
             "internal",
             format!("nothing was prepared: {receipt:?}"),
         )),
         Fate::Rejected(rejection) => Err(rejection.into()),
-        Fate::Never => Err(Failure::new(Exit::Rejected, "expired", "what prepares the run expired")),
+        Fate::Expired => Err(Failure::new(Exit::Rejected, "expired", "what prepares the run expired")),
     }
 }
 

@@ -27,8 +27,8 @@ use super::stats::{End, Tally, micros};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::output::progress::Progress;
-use crate::rpc::submit::{Fate, settle};
-use crate::session::{READ_TIMEOUT, unexpected};
+use crate::rpc::submit::{Fate, submit_until_final};
+use crate::session::{READ_TIMEOUT, unexpected_response};
 
 /// How long a sender waits where nothing is signed yet.
 const NOTHING_READY: Duration = Duration::from_millis(1);
@@ -93,7 +93,7 @@ impl Load {
             client.call(Call::Status, READ_TIMEOUT).await?;
             client.call(Call::Status, READ_TIMEOUT).await?;
         }
-        let (began, stolen_before) = (clock::wall().get(), process::stolen());
+        let (began, stolen_before) = (clock::wall().get(), process::steal_time());
         let shared = Arc::new(Shared {
             load: self,
             steps: AtomicUsize::new(0),
@@ -117,7 +117,7 @@ impl Load {
             supply: shared.load.supply,
             began,
             elapsed,
-            stolen: process::stolen().saturating_sub(stolen_before),
+            stolen: process::steal_time().saturating_sub(stolen_before),
         })
     }
 }
@@ -257,7 +257,7 @@ impl Shared {
         match client.call(call, self.load.wait).await? {
             Answer::Value { entry, .. } => Ok(entry),
             Answer::Unavailable(unavailable) => Err(unavailable.into()),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -289,10 +289,10 @@ impl Shared {
     /// Nobody said what has become of it: sends it again until somebody does.
     async fn settled(&self, client: &Client, transaction: &SignedTransaction, wait: Duration) -> End {
         self.note(|tally| tally.resent = tally.resent.saturating_add(1));
-        match settle(client, transaction, wait).await {
+        match submit_until_final(client, transaction, wait).await {
             Ok(Fate::Executed(receipt)) => executed(&receipt),
             Ok(Fate::Rejected(rejection)) => End::Refused(rejection.into()),
-            Ok(Fate::Never) => {
+            Ok(Fate::Expired) => {
                 let text = format!("transaction {} expired before it was executed", transaction.id());
                 End::Refused(Failure::new(Exit::Rejected, "expired", text))
             }

@@ -13,7 +13,7 @@ use super::load::Measured;
 use super::stats::{Tally, curve, micros, percentiles};
 use super::{Bench, per_second};
 use crate::error::Failure;
-use crate::output::format::with;
+use crate::output::format::with_fields;
 
 impl Bench {
     /// Everything that was found.
@@ -51,7 +51,7 @@ impl Bench {
             "latency_us": percentiles(&tally.latency),
             "latency_curve_us": curve(&tally.latency),
         });
-        Ok(with(
+        Ok(with_fields(
             report,
             [
                 ("reads", self.reads_report(measured, &reason("unread"))),

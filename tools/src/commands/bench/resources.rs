@@ -201,7 +201,7 @@ mod tests {
 
     fn reading(stages: &Stages, usage: Usage, slot: u32) -> (String, Measures) {
         let measures = Measures {
-            version: quipu_client::protocol::MEASURES_VERSION,
+            version: quipu_client::protocol::NODE_METRICS_VERSION,
             slot: Slot(slot),
             now: quipu_crypto::id::TimeMs::ZERO,
             usage,

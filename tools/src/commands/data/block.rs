@@ -7,8 +7,8 @@ use quipu_crypto::id::Height;
 use crate::args::{Global, Identity};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
-use crate::output::format::with;
-use crate::rpc::block::read;
+use crate::output::format::with_fields;
+use crate::rpc::block::decode_block_response;
 use crate::rpc::origin::fetch::Origins;
 use crate::rpc::recoveries;
 use crate::session::{READ_TIMEOUT, Session};
@@ -45,17 +45,18 @@ impl Show {
         let call = Call::Block { height: self.height };
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
         let (executed, origins, recoveries) = session.run(async {
-            let (executed, last) = read(session.call(call, wait).await?)?;
+            let (executed, last) = decode_block_response(session.call(call, wait).await?)?;
             let Some(executed) = executed else {
                 let height = self.height.unwrap_or(last);
                 let text = format!("block {height} is not executed yet; the last executed block is {last}");
                 return Err(Failure::new(Exit::NotFound, "not_found", text).hint("`quipu watch` waits for new blocks"));
             };
             let origins = Origins::new(&session, wait).of_block(&executed).await?;
-            let recoveries = recoveries::up_to(&session.client, executed.block.header().membership, wait).await?;
+            let recoveries =
+                recoveries::fetch_recoveries(&session.client, executed.block.header().membership, wait).await?;
             Ok((executed, origins, recoveries))
         })?;
-        let json = with(
+        let json = with_fields(
             executed.detailed_json(&origins),
             [("recoveries", recoveries::to_json(&recoveries))],
         );

@@ -13,9 +13,9 @@ use crate::args::{Global, Reading};
 use crate::commands::audit::proof::{Proven, Proving};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
-use crate::output::format::{read_bytes, with};
+use crate::output::format::{read_bytes, with_fields};
 use crate::output::json::entry_json;
-use crate::session::{READ_TIMEOUT, Session, unexpected};
+use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// Read the value of a key.
 #[derive(Args, Debug)]
@@ -43,7 +43,7 @@ impl Get {
             let (entry, height, proven) = if self.proving.proof {
                 let question = Question::Key(StateKey::new(namespace, &key));
                 let asking = (&session, global, &self.reading);
-                let proven = self.proving.ask(asking, &question, self.at, 1).await?;
+                let proven = self.proving.fetch_proof(asking, &question, self.at, 1).await?;
                 let entry = proven.state.entries.first().cloned().map(Entry::from);
                 (entry, proven.state.height, Some(proven))
             } else {
@@ -62,7 +62,7 @@ impl Get {
             tell();
             let text = format!(
                 "there is no key '{}' in namespace '{namespace}' at height {height}",
-                display::in_line(self.key.as_bytes())
+                display::escape_inline(self.key.as_bytes())
             );
             return Err(Failure::new(Exit::NotFound, "not_found", text)
                 .hint("`quipu scan` lists the keys; `quipu history` shows whether this one was deleted"));
@@ -72,10 +72,10 @@ impl Get {
         } else {
             let json = entry_json(namespace.as_str(), &entry);
             let json = match &proven {
-                Some(proven) => with(json, [("proof", proven.json())]),
+                Some(proven) => with_fields(json, [("proof", proven.json())]),
                 None => json,
             };
-            output.data(&json, display::alone(&entry.value))?;
+            output.data(&json, display::escape_multiline(&entry.value))?;
         }
         tell();
         Ok(())
@@ -91,15 +91,15 @@ impl Get {
         };
         match session.call(call, global.timeout.unwrap_or(READ_TIMEOUT)).await {
             Ok(Answer::Value { entry, height }) => Ok((entry, height)),
-            Ok(other) => Err(unexpected(&other)),
-            Err(failure) if failure.code == "invalid" && self.at.is_some() => Err(not_yet(&failure)),
+            Ok(other) => Err(unexpected_response(&other)),
+            Err(failure) if failure.code == "invalid" && self.at.is_some() => Err(future_height_error(&failure)),
             Err(failure) => Err(failure),
         }
     }
 }
 
 /// Converts the node's rejection of an `--at` height that it has not executed into a "not found" error.
-fn not_yet(failure: &Failure) -> Failure {
+fn future_height_error(failure: &Failure) -> Failure {
     let message = failure.message.replace("the request is not valid: ", "");
     Failure::new(Exit::NotFound, "not_found", message).hint("`quipu block show` shows the last executed height")
 }

@@ -3,7 +3,7 @@
 use clap::Args;
 use quipu_client::protocol::VersionEntry;
 use quipu_crypto::id::Height;
-use quipu_ledger::display::in_line;
+use quipu_ledger::display::escape_inline;
 use quipu_ledger::operation::Version;
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ use crate::args::{Global, Reading};
 use crate::commands::data::scan::read_options;
 use crate::error::{Exit, Failure};
 use crate::output::Output;
-use crate::output::format::{bytes_json, read_bytes, read_version, version_json, with};
+use crate::output::format::{bytes_json, read_bytes, read_version, version_json, with_fields};
 use crate::rpc::origin::Origin;
 use crate::rpc::origin::fetch::Origins;
 use crate::session::{READ_TIMEOUT, Session};
@@ -49,7 +49,7 @@ impl History {
             if versions.is_empty() && self.after.is_none() {
                 self.reading.expect_namespace(&session, self.at).await?;
                 let until = self.at.map(|at| format!(" up to height {at}")).unwrap_or_default();
-                let key = in_line(self.key.as_bytes());
+                let key = escape_inline(self.key.as_bytes());
                 let text = format!("key '{key}' was never written in namespace '{namespace}'{until}");
                 return Err(Failure::new(Exit::NotFound, "not_found", text).hint("`quipu scan` lists the keys"));
             }
@@ -58,7 +58,7 @@ impl History {
                 let entry = |version: &_, origin: Option<&_>| self.entry_json(&key, version, origin);
                 let entries = Value::Array(origins.map_versions(&versions, entry).await?);
                 let page = json!({"next": next.map(|next| next.to_string()), "height": height.to_string()});
-                return output.line(with(page, [("entries", entries)]));
+                return output.line(with_fields(page, [("entries", entries)]));
             }
             for line in origins.map_versions(&versions, entry_line).await? {
                 output.line(line)?;
@@ -86,7 +86,7 @@ impl History {
 /// Six columns, separated by tabs: version, transaction id, value, time, sender and operations.
 fn entry_line(version: &VersionEntry, origin: Option<&Origin>) -> String {
     let value = version.value.as_ref();
-    let value = value.map_or_else(|| "(deleted)".to_owned(), |value| in_line(value));
+    let value = value.map_or_else(|| "(deleted)".to_owned(), |value| escape_inline(value));
     let origin = Origin::history_columns(origin);
     format!("{}\t{}\t{value}\t{origin}", version.version, version.id)
 }

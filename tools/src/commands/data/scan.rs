@@ -4,18 +4,18 @@ use clap::Args;
 use quipu_client::protocol::Entry;
 use quipu_client::{ClientError, ReadError, ReadOptions};
 use quipu_crypto::id::Height;
-use quipu_ledger::display::in_line;
+use quipu_ledger::display::escape_inline;
 use quipu_ledger::proof::Question;
 use quipu_ledger::range::KeyRange;
 use serde_bytes::ByteBuf;
 use serde_json::json;
 
 use crate::args::{Global, Reading};
-use crate::commands::audit::proof::{Proven, Proving, not_yet};
+use crate::commands::audit::proof::{Proven, Proving, not_executed_error};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::output::describe::quoted;
-use crate::output::format::{bytes_json, read_bytes, with};
+use crate::output::format::{bytes_json, read_bytes, with_fields};
 use crate::output::json::entry_json;
 use crate::session::{READ_TIMEOUT, Session};
 
@@ -70,7 +70,7 @@ impl Scan {
         let namespace = self.reading.namespace.as_str();
         let session = Session::open(global, &self.reading.identity)?;
         let found = session.run(async {
-            let found = self.find(&session, global).await?;
+            let found = self.fetch_page(&session, global).await?;
             if found.entries.is_empty() {
                 let checked = self.reading.expect_namespace(&session, self.at).await;
                 checked.inspect_err(|_| found.proven.iter().for_each(|proven| output.note(proven.note())))?;
@@ -83,12 +83,16 @@ impl Scan {
             let json =
                 json!({"entries": entries.collect::<Vec<_>>(), "next": next, "height": found.height.to_string()});
             return output.line(match found.proven {
-                Some(proven) => with(json, [("proof", proven.json())]),
+                Some(proven) => with_fields(json, [("proof", proven.json())]),
                 None => json,
             });
         }
         for entry in &found.entries {
-            output.line(format_args!("{}\t{}", in_line(&entry.key), in_line(&entry.value)))?;
+            output.line(format_args!(
+                "{}\t{}",
+                escape_inline(&entry.key),
+                escape_inline(&entry.value)
+            ))?;
         }
         if let Some(proven) = &found.proven {
             output.note(proven.note());
@@ -127,7 +131,7 @@ impl Scan {
     fn continuation(&self, next: &[u8], height: Height) -> String {
         let is_literal = |byte: &u8| matches!(byte, b' '..=b'~') && !b"'\\!".contains(byte);
         let after = if !self.reading.hex && !next.starts_with(b"-") && next.iter().all(is_literal) {
-            format!("--after '{}'", in_line(next))
+            format!("--after '{}'", escape_inline(next))
         } else {
             format!("--after-hex {}", hex::encode(next))
         };
@@ -135,7 +139,7 @@ impl Scan {
         format!("{after} --at {height}{age}")
     }
 
-    async fn find(&self, session: &Session, global: &Global) -> Result<Found, Failure> {
+    async fn fetch_page(&self, session: &Session, global: &Global) -> Result<Found, Failure> {
         let read = |text: &String| read_bytes(text, self.reading.hex);
         let mut range = KeyRange::new(self.reading.namespace.clone(), read(&self.prefix)?);
         range.end = self.end.as_ref().map(read).transpose()?;
@@ -155,7 +159,7 @@ impl Scan {
             after: after.map(ByteBuf::from),
         };
         let asking = (session, global, &self.reading);
-        let proven = self.proving.ask(asking, &question, self.at, self.limit).await?;
+        let proven = self.proving.fetch_proof(asking, &question, self.at, self.limit).await?;
         let entries = proven.state.entries.iter().filter(|it| range.is_before_end(&it.key));
         Ok(Found {
             entries: entries.cloned().map(Entry::from).collect(),
@@ -206,7 +210,7 @@ impl From<ReadError> for Failure {
         match error {
             ReadError::Client(error) => error.into(),
             ReadError::Unavailable(unavailable) => unavailable.into(),
-            ReadError::NotExecuted { wanted, executed } => not_yet(&format!("block {wanted}"), executed),
+            ReadError::NotExecuted { wanted, executed } => not_executed_error(&format!("block {wanted}"), executed),
             ReadError::HeightUnavailable { .. } => Self::new(Exit::Unavailable, "height_unavailable", error)
                 .hint("repeat the scan, use a longer prefix, or pass a node that keeps the whole chain with --contact"),
             _ => Self::general("protocol", error).hint("try another node with --contact"),

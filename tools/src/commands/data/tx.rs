@@ -82,8 +82,8 @@ impl Tx {
 }
 
 /// The JSON form of an executed transaction's status.
-pub(crate) fn receipt_json(receipt: &Receipt) -> Value {
-    let reason = failed_for(receipt).map(Reason::code);
+pub(crate) fn status_json(receipt: &Receipt) -> Value {
+    let reason = failure_reason(receipt).map(Reason::code);
     json!({
         "id": receipt.id.to_string(),
         "status": if reason.is_none() { "applied" } else { "failed" },
@@ -96,8 +96,8 @@ pub(crate) fn receipt_json(receipt: &Receipt) -> Value {
 }
 
 /// The text form of an executed transaction's status.
-pub(crate) fn receipt_text(receipt: &Receipt) -> String {
-    let status = failed_for(receipt).map_or_else(|| "applied".to_owned(), |reason| format!("failed: {reason}"));
+pub(crate) fn status_text(receipt: &Receipt) -> String {
+    let status = failure_reason(receipt).map_or_else(|| "applied".to_owned(), |reason| format!("failed: {reason}"));
     format!(
         "{}  height {}  position {}  {status}",
         receipt.id, receipt.version.height, receipt.version.position
@@ -106,20 +106,20 @@ pub(crate) fn receipt_text(receipt: &Receipt) -> String {
 
 /// Like [`status_text`], followed by the operation that failed.
 fn outcome_text(receipt: &Receipt, operations: &[Operation]) -> String {
-    receipt_text(receipt)
+    status_text(receipt)
         + &crate::output::describe::suffix(crate::output::describe::failed_operation(receipt.outcome), operations)
 }
 
 /// The outcome as a sentence, for the error message if standard output cannot be written.
-fn receipt_done(receipt: &Receipt) -> String {
+fn status_sentence(receipt: &Receipt) -> String {
     let (id, height) = (receipt.id, receipt.version.height);
-    match failed_for(receipt) {
+    match failure_reason(receipt) {
         None => format!("transaction {id} was applied at height {height}"),
         Some(reason) => format!("transaction {id} was executed at height {height} without effect ({reason})"),
     }
 }
 
-const fn failed_for(receipt: &Receipt) -> Option<Reason> {
+const fn failure_reason(receipt: &Receipt) -> Option<Reason> {
     match receipt.outcome {
         Outcome::Applied => None,
         Outcome::Failed(reason) => Some(reason),
@@ -127,8 +127,8 @@ const fn failed_for(receipt: &Receipt) -> Option<Reason> {
 }
 
 /// Fails with exit code 6 if the transaction was executed but failed.
-fn without_effect(receipt: &Receipt, operations: &[Operation]) -> Result<(), Failure> {
-    let Some(reason) = failed_for(receipt) else {
+fn require_applied(receipt: &Receipt, operations: &[Operation]) -> Result<(), Failure> {
+    let Some(reason) = failure_reason(receipt) else {
         return Ok(());
     };
     let text = format!(

@@ -16,9 +16,9 @@ use crate::rpc::origin::fetch::Origins;
 use crate::session::Session;
 
 /// Default time to keep retrying while no node responds.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of one request. A node responds to `Await` within 5 s.
-const CALL: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Stream blocks as they are executed.
 #[derive(Args, Debug)]
@@ -42,7 +42,7 @@ pub(crate) struct Watch {
 impl Watch {
     pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         let session = Session::open(global, &self.identity)?;
-        let patience = global.timeout.unwrap_or(PATIENCE);
+        let patience = global.timeout.unwrap_or(RETRY_TIMEOUT);
         session.run(self.follow(&session, patience, output))
     }
 
@@ -50,10 +50,10 @@ impl Watch {
         let (mut shown, mut fetcher) = (0, Origins::new(session, patience));
         let mut next = match self.from {
             Some(height) => height,
-            None => ask(session, None, patience).await?.1.next(),
+            None => fetch_block(session, None, patience).await?.1.next(),
         };
         while self.limit.is_none_or(|limit| shown < limit) {
-            let (block, last) = ask(session, Some(next), patience).await?;
+            let (block, last) = fetch_block(session, Some(next), patience).await?;
             if let Some(executed) = block {
                 let origins = fetcher.of_block(&executed).await?;
                 if output.is_json() {
@@ -68,7 +68,7 @@ impl Watch {
             } else if self.once && last < next {
                 return Ok(());
             } else {
-                wait_for(session, next).await;
+                wait_for_block(session, next).await;
             }
         }
         Ok(())
@@ -76,15 +76,18 @@ impl Watch {
 }
 
 /// Fetches a block and the last executed height, retrying for up to `patience` while the network is unavailable.
-async fn ask(
+async fn fetch_block(
     session: &Session,
     height: Option<Height>,
     patience: Duration,
 ) -> Result<(Option<Executed>, Height), Failure> {
     let begun = Instant::now();
     loop {
-        match session.call(Call::Block { height }, CALL.min(patience)).await {
-            Ok(answer) => return crate::rpc::block::read(answer),
+        match session
+            .call(Call::Block { height }, REQUEST_TIMEOUT.min(patience))
+            .await
+        {
+            Ok(answer) => return crate::rpc::block::decode_block_response(answer),
             Err(failure) if failure.exit == Exit::Unavailable && begun.elapsed() < patience => {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
@@ -94,12 +97,12 @@ async fn ask(
 }
 
 /// Waits until a node may have executed `next`.
-async fn wait_for(session: &Session, next: Height) {
+async fn wait_for_block(session: &Session, next: Height) {
     let after = next.previous().unwrap_or_default();
-    let waited = session.call(Call::Await { after }, CALL).await;
+    let waited = session.call(Call::Await { after }, REQUEST_TIMEOUT).await;
     // Pause to avoid a busy loop if a lagging node responds immediately or the request fails. The caller retries.
     let behind = waited
-        .and_then(crate::rpc::block::read)
+        .and_then(crate::rpc::block::decode_block_response)
         .map_or(true, |(_, last)| last < next);
     if behind {
         tokio::time::sleep(Duration::from_millis(100)).await;

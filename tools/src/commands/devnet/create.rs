@@ -26,7 +26,7 @@ pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Port>
     let failed = |error: std::io::Error| Failure::file(dir, "write into", &error);
     let draft = Staging::begin(dir).map_err(failed)?;
     let names = (1..=nodes)
-        .map(name)
+        .map(node_name)
         .chain([ADMINISTRATOR_KEY_FILE.to_owned(), CLIENT_KEY_FILE.to_owned()]);
     if let Some(taken) = names.map(|name| dir.join(name)).find(|path| path.exists()) {
         let text = format!(
@@ -40,8 +40,8 @@ pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Port>
     let mut ports = Vec::new();
     let mut files = Vec::new();
     for number in 1..=nodes {
-        let (port, operations) = (Port::take()?, Port::take()?);
-        files.push(init(draft.path(), number, (&port, &operations), program)?);
+        let (port, operations) = (Port::reserve()?, Port::reserve()?);
+        files.push(init_node(draft.path(), number, (&port, &operations), program)?);
         ports.extend([port, operations]);
     }
     let (administrator, client) = (SecretKey::generate()?, SecretKey::generate()?);
@@ -58,20 +58,20 @@ pub(super) fn create(dir: &Path, nodes: u32, program: &Path) -> Result<Vec<Port>
 }
 
 /// Removes a network that never started, so that it can be created again with other ports.
-pub(super) fn take_back(dir: &Path, nodes: u32) -> Result<(), Failure> {
+pub(super) fn remove_unstarted(dir: &Path, nodes: u32) -> Result<(), Failure> {
     let failed = |error: std::io::Error| Failure::file(dir, "clear", &error);
     for name in [GENESIS_FILE, CLIENT_KEY_FILE, ADMINISTRATOR_KEY_FILE] {
         fs::remove_file(dir.join(name)).map_err(failed)?;
     }
-    (1..=nodes).try_for_each(|number| fs::remove_dir_all(dir.join(name(number))).map_err(failed))
+    (1..=nodes).try_for_each(|number| fs::remove_dir_all(dir.join(node_name(number))).map_err(failed))
 }
 
-fn name(number: u32) -> String {
+fn node_name(number: u32) -> String {
     format!("node{number}")
 }
 
-fn init(dir: &Path, number: u32, ports: (&Port, &Port), program: &Path) -> Result<NodeFile, Failure> {
-    let name = name(number);
+fn init_node(dir: &Path, number: u32, ports: (&Port, &Port), program: &Path) -> Result<NodeFile, Failure> {
+    let name = node_name(number);
     let (port, operations) = ports;
     let (node_dir, address) = (dir.join(&name), port.address().to_string());
     let operations = operations.address().to_string();
@@ -88,6 +88,6 @@ fn init(dir: &Path, number: u32, ports: (&Port, &Port), program: &Path) -> Resul
         "--operations".as_ref(),
         operations.as_ref(),
     ];
-    process::ask(program, &arguments)?;
+    process::run_node_command(program, &arguments)?;
     Ok(NodeFile::read(&node_dir.join(PUBLIC_FILE))?)
 }

@@ -20,7 +20,7 @@ const LOCK_FILE: &str = "network.lock";
 pub(super) struct Place {
     pub(super) dir: PathBuf,
     pub(super) genesis: Genesis,
-    pub(super) members: Vec<Member>,
+    pub(super) nodes: Vec<Member>,
 }
 
 /// A node of a development network.
@@ -59,12 +59,16 @@ impl Place {
                 dir: dir.join(&node.name),
             })
             .collect();
-        Ok(Self { dir, genesis, members })
+        Ok(Self {
+            dir,
+            genesis,
+            nodes: members,
+        })
     }
 
-    pub(super) fn member(&self, name: &str) -> Result<&Member, Failure> {
-        self.members.iter().find(|member| member.name == name).ok_or_else(|| {
-            let names: Vec<&str> = self.members.iter().map(|member| member.name.as_str()).collect();
+    pub(super) fn node(&self, name: &str) -> Result<&Member, Failure> {
+        self.nodes.iter().find(|member| member.name == name).ok_or_else(|| {
+            let names: Vec<&str> = self.nodes.iter().map(|member| member.name.as_str()).collect();
             Failure::usage(format!("there is no node '{name}' in {}", self.dir.display()))
                 .hint(format!("its nodes are {}", names.join(", ")))
         })
@@ -103,11 +107,11 @@ pub(super) fn lock(dir: &Path) -> Result<File, Failure> {
 
 impl Member {
     /// The file that receives the node's standard output and standard error.
-    pub(super) fn log(&self) -> PathBuf {
+    pub(super) fn log_file(&self) -> PathBuf {
         self.dir.join("node.log")
     }
 
-    pub(super) fn data(&self) -> PathBuf {
+    pub(super) fn data_dir(&self) -> PathBuf {
         self.dir.join("data")
     }
 
@@ -122,6 +126,6 @@ impl Member {
 
     /// Starts the node. The process outlives this program.
     pub(super) fn start(&self, program: &Path) -> Result<Child, Failure> {
-        Child::start(program, &self.name, &self.dir, &self.log(), &self.pid_file())
+        Child::start(program, &self.name, &self.dir, &self.log_file(), &self.pid_file())
     }
 }

@@ -10,10 +10,10 @@ use quipu_crypto::random;
 use crate::error::Failure;
 
 /// Start of the port range. Linux uses 32768 and above for ephemeral ports.
-const FIRST: u16 = 20_000;
-const COUNT: u16 = 12_000;
+const FIRST_PORT: u16 = 20_000;
+const PORT_COUNT: u16 = 12_000;
 /// Number of random ports to try before giving up.
-const DRAWS: usize = 1_000;
+const MAX_ATTEMPTS: usize = 1_000;
 
 /// A port that stays bound for UDP and TCP until it is dropped.
 pub(super) struct Port {
@@ -24,10 +24,10 @@ pub(super) struct Port {
 
 impl Port {
     /// Reserves a random free port on 127.0.0.1.
-    pub(super) fn take() -> Result<Self, Failure> {
-        for _ in 0..DRAWS {
+    pub(super) fn reserve() -> Result<Self, Failure> {
+        for _ in 0..MAX_ATTEMPTS {
             let drawn = u16::from_le_bytes(random::bytes::<2>()?);
-            let port = FIRST.saturating_add(drawn.checked_rem(COUNT).unwrap_or(0));
+            let port = FIRST_PORT.saturating_add(drawn.checked_rem(PORT_COUNT).unwrap_or(0));
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
             if let (Ok(udp), Ok(tcp)) = (UdpSocket::bind(address), TcpListener::bind(address)) {
                 return Ok(Self {
@@ -37,10 +37,10 @@ impl Port {
                 });
             }
         }
-        let last = FIRST.saturating_add(COUNT);
+        let last = FIRST_PORT.saturating_add(PORT_COUNT);
         Err(Failure::general(
             "no_port",
-            format!("no free port was found from {FIRST} to {last} on 127.0.0.1"),
+            format!("no free port was found from {FIRST_PORT} to {last} on 127.0.0.1"),
         )
         .hint("stop networks that are no longer needed: quipu network down --dir DIR"))
     }
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn ports_are_held_and_differ() {
-        let ports: Vec<Port> = (0..20).map(|_| Port::take().unwrap()).collect();
+        let ports: Vec<Port> = (0..20).map(|_| Port::reserve().unwrap()).collect();
         for port in &ports {
             assert!(UdpSocket::bind(port.address()).is_err());
             assert!(ports.iter().filter(|other| other.address() == port.address()).count() == 1);

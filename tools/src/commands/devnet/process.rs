@@ -28,7 +28,7 @@ pub(super) struct Child {
     process: std::process::Child,
     log: PathBuf,
     /// The length of the log when the node was started.
-    from: u64,
+    log_start: u64,
 }
 
 /// A running node.
@@ -38,7 +38,7 @@ pub(super) struct Process {
 }
 
 /// Finds `quipu-node`: at `QUIPU_NODE_BIN`, next to this program, or on the `PATH`.
-pub(super) fn program() -> Result<PathBuf, Failure> {
+pub(super) fn find_node_program() -> Result<PathBuf, Failure> {
     if let Some(path) = std::env::var_os(VARIABLE).map(PathBuf::from) {
         if path.is_file() {
             return Ok(path);
@@ -69,7 +69,7 @@ pub(super) fn program() -> Result<PathBuf, Failure> {
 }
 
 /// Runs a short `quipu-node` subcommand. If it fails, the error includes its standard error.
-pub(super) fn ask(program: &Path, arguments: &[&std::ffi::OsStr]) -> Result<(), Failure> {
+pub(super) fn run_node_command(program: &Path, arguments: &[&std::ffi::OsStr]) -> Result<(), Failure> {
     let output = Command::new(program)
         .args(arguments)
         .env_remove("QUIPU_NODE_PASSPHRASE")
@@ -120,11 +120,11 @@ impl Child {
             name: name.to_owned(),
             process,
             log: log.to_owned(),
-            from,
+            log_start: from,
         };
         // The child has not been reaped, so its pid cannot have been reused. If it has already exited, the fingerprint
         // is empty and matches no process.
-        let mark = mark(pid).unwrap_or_default();
+        let mark = process_fingerprint(pid).unwrap_or_default();
         let draft = pid_file.with_extension("pid.new");
         let _leftover = fs::remove_file(&draft);
         fs::write(&draft, format!("{pid} {mark}\n"))
@@ -134,27 +134,27 @@ impl Child {
     }
 
     /// If the node has exited, returns an error with the end of its log.
-    pub(super) fn ended(&mut self) -> Option<Failure> {
+    pub(super) fn exit_error(&mut self) -> Option<Failure> {
         let status = self.process.try_wait().ok().flatten()?;
         let text = format!(
             "{} has exited ({status}); the end of its log:\n{}",
             self.name,
-            tail(&self.said())
+            tail(&self.recent_log())
         );
         Some(Failure::general("node_ended", text).hint(format!("the full log is in {}", self.log.display())))
     }
 
     /// Whether the node reported that its directory is locked by another process, which may be about to exit.
     pub(super) fn found_directory_in_use(&self) -> bool {
-        String::from_utf8_lossy(&self.said()).contains("is in use by another process")
+        String::from_utf8_lossy(&self.recent_log()).contains("is in use by another process")
     }
 
     /// The last 4 KiB of the log, without the output of earlier runs.
-    fn said(&self) -> Vec<u8> {
+    fn recent_log(&self) -> Vec<u8> {
         let read = || {
             let mut log = fs::File::open(&self.log)?;
             let end = log.metadata()?.len();
-            log.seek(SeekFrom::Start(self.from.max(end.saturating_sub(4096))))?;
+            log.seek(SeekFrom::Start(self.log_start.max(end.saturating_sub(4096))))?;
             let mut bytes = Vec::new();
             log.take(4096).read_to_end(&mut bytes)?;
             Ok(bytes)
@@ -195,7 +195,7 @@ impl Process {
             return Ok(None);
         };
         // Check after opening the pidfd, which cannot come to refer to a later process with the same pid.
-        if mark(pid).as_deref() != Some(expected) {
+        if process_fingerprint(pid).as_deref() != Some(expected) {
             return Ok(None);
         }
         Ok(Some(Self { pid, handle }))
@@ -218,7 +218,7 @@ impl Process {
     }
 
     /// Waits up to `wait` for the process to exit with all its threads and files. Returns whether it did.
-    pub(super) fn ends_within(&self, wait: Duration) -> bool {
+    pub(super) fn wait_for_exit(&self, wait: Duration) -> bool {
         let begun = Instant::now();
         loop {
             let left = Timespec::try_from(wait.saturating_sub(begun.elapsed())).ok();
@@ -233,7 +233,7 @@ impl Process {
 }
 
 /// Identifies a process across pid reuse, by its start time in clock ticks and the boot id. `None` if it has exited.
-fn mark(pid: u32) -> Option<String> {
+fn process_fingerprint(pid: u32) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The second field is the program's name in parentheses and may contain any character.
     let (_, rest) = stat.rsplit_once(')')?;
@@ -259,12 +259,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("node.pid");
         let mut child = sleeper();
-        fs::write(&file, format!("{} {}\n", child.id(), mark(child.id()).unwrap())).unwrap();
+        fs::write(
+            &file,
+            format!("{} {}\n", child.id(), process_fingerprint(child.id()).unwrap()),
+        )
+        .unwrap();
         let process = Process::find(&file).unwrap().expect("it runs");
-        assert!(!process.ends_within(Duration::from_millis(50)));
+        assert!(!process.wait_for_exit(Duration::from_millis(50)));
         process.signal(false).unwrap();
         child.wait().unwrap();
-        assert!(process.ends_within(Duration::from_secs(5)));
+        assert!(process.wait_for_exit(Duration::from_secs(5)));
         assert!(Process::find(&file).unwrap().is_none());
     }
 
@@ -277,7 +281,7 @@ mod tests {
             fs::write(&script, format!("echo {says}; exit 1\n")).unwrap();
             let program = Path::new("/bin/sh");
             let mut child = Child::spawn(Command::new(program).arg(&script), "n", &log, &pid).unwrap();
-            while child.ended().is_none() {
+            while child.exit_error().is_none() {
                 std::thread::sleep(Duration::from_millis(5));
             }
             assert_eq!(child.found_directory_in_use(), in_use);

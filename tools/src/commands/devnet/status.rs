@@ -24,9 +24,9 @@ use crate::rpc::recoveries;
 use crate::session::{CLIENT_KEY_FILE, Session};
 
 /// Default timeout of a status request.
-const ASK: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a local node without a known process, which has most likely stopped.
-const ASK_HERE: Duration = Duration::from_millis(500);
+const STOPPED_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The status of all nodes of a network.
 pub(super) struct State {
@@ -42,7 +42,7 @@ pub(super) struct NodeState {
     name: String,
     address: String,
     /// The node's directory on this machine. `None` for a remote node.
-    here: Option<Member>,
+    local: Option<Member>,
     pid: Option<u32>,
     status: Option<NodeStatus>,
 }
@@ -51,10 +51,10 @@ pub(super) struct NodeState {
 pub(super) fn run(global: &Global, identity: &Identity, output: Output) -> Result<(), Failure> {
     match &global.network {
         Some(dir) if dir.is_dir() => {
-            let state = State::of(&Place::open(dir)?)?;
+            let state = State::from_devnet(&Place::open(dir)?)?;
             let key = Some(dir.join(CLIENT_KEY_FILE));
             state
-                .ask_all(&Session::open(global, &Identity { key })?, output)?
+                .query_membership(&Session::open(global, &Identity { key })?, output)?
                 .write(output)
         }
         _ => {
@@ -64,7 +64,7 @@ pub(super) fn run(global: &Global, identity: &Identity, output: Output) -> Resul
                 nodes: Vec::new(),
                 recoveries: Vec::new(),
             };
-            state.ask_all(&session, output)?.write(output)
+            state.query_membership(&session, output)?.write(output)
         }
     }
 }
@@ -72,16 +72,18 @@ pub(super) fn run(global: &Global, identity: &Identity, output: Output) -> Resul
 /// Shows a development network.
 pub(super) fn show(place: &Place, output: Output) -> Result<(), Failure> {
     let session = place.session()?;
-    State::of(place)?.ask_all(&session, output)?.write(output)
+    State::from_devnet(place)?
+        .query_membership(&session, output)?
+        .write(output)
 }
 
 /// Shows a development network after stopping nodes. If none is left running, skips the requests that would only time
 /// out.
 pub(super) fn show_after_stop(place: &Place, output: Output) -> Result<(), Failure> {
-    let mut state = State::of(place)?;
+    let mut state = State::from_devnet(place)?;
     if state.nodes.iter().all(|node| node.pid.is_none()) {
         let session = place.session()?;
-        session.run(state.ask(&session.client))?;
+        session.run(state.query_nodes(&session.client))?;
         if state.nodes.iter().all(|node| node.status.is_none()) {
             return state.write(output);
         }
@@ -91,14 +93,14 @@ pub(super) fn show_after_stop(place: &Place, output: Output) -> Result<(), Failu
 
 impl State {
     /// Builds the status from the genesis and the pid files, without contacting any node.
-    pub(super) fn of(place: &Place) -> Result<Self, Failure> {
+    pub(super) fn from_devnet(place: &Place) -> Result<Self, Failure> {
         let mut nodes = Vec::new();
-        for member in &place.members {
+        for member in &place.nodes {
             nodes.push(NodeState {
                 slot: member.slot,
                 name: member.name.clone(),
                 address: member.address.clone(),
-                here: Some(member.clone()),
+                local: Some(member.clone()),
                 pid: member.process()?.map(|process| process.pid()),
                 status: None,
             });
@@ -111,24 +113,24 @@ impl State {
     }
 
     /// Queries all nodes of the active membership, including those that joined after the genesis.
-    fn ask_all(mut self, session: &Session, output: Output) -> Result<Self, Failure> {
+    fn query_membership(mut self, session: &Session, output: Output) -> Result<Self, Failure> {
         session.run(async {
-            let wait = session.timeout.unwrap_or(ASK);
-            let (membership, client) = InForce::or_founders(session, wait).await?;
+            let wait = session.timeout.unwrap_or(STATUS_TIMEOUT);
+            let (membership, client) = InForce::read_or_genesis(session, wait).await?;
             for failure in client.resolve_names().await {
                 output.note(format_args!("warning: {failure}"));
             }
             for node in &membership.nodes {
                 if !self.nodes.iter().any(|known| known.slot == node.slot) {
-                    self.nodes.push(NodeState::elsewhere(node));
+                    self.nodes.push(NodeState::remote(node));
                 }
             }
-            let asked = self.ask_within(&client, session.timeout).await;
+            let asked = self.query_nodes_within(&client, session.timeout).await;
             // Forced recoveries qualify the certified heights. They are omitted if no node responds.
             if let Ok(answer) = client.call(Call::Block { height: None }, wait).await
-                && let Ok((Some(last), _)) = crate::rpc::block::read(answer)
+                && let Ok((Some(last), _)) = crate::rpc::block::decode_block_response(answer)
             {
-                let found = recoveries::up_to(&client, last.block.header().membership, wait).await;
+                let found = recoveries::fetch_recoveries(&client, last.block.header().membership, wait).await;
                 self.recoveries = found.unwrap_or_default();
             }
             client.close().await;
@@ -138,15 +140,15 @@ impl State {
 
     /// Queries all nodes concurrently, also those without a known process: a service manager or a container may be
     /// running them.
-    pub(super) async fn ask(&mut self, client: &Client) -> Result<(), Failure> {
-        self.ask_within(client, None).await
+    pub(super) async fn query_nodes(&mut self, client: &Client) -> Result<(), Failure> {
+        self.query_nodes_within(client, None).await
     }
 
-    async fn ask_within(&mut self, client: &Client, timeout: Option<Duration>) -> Result<(), Failure> {
+    async fn query_nodes_within(&mut self, client: &Client, timeout: Option<Duration>) -> Result<(), Failure> {
         let asked = self.nodes.iter().map(|node| {
             let (client, slot) = (client.clone(), node.slot);
-            let here = node.here.is_some() && node.pid.is_none();
-            let wait = timeout.unwrap_or(if here { ASK_HERE } else { ASK });
+            let here = node.local.is_some() && node.pid.is_none();
+            let wait = timeout.unwrap_or(if here { STOPPED_NODE_TIMEOUT } else { STATUS_TIMEOUT });
             tokio::spawn(async move { client.call_node(slot, Call::Status, wait).await.ok() })
         });
         let asked: Vec<_> = asked.collect();
@@ -173,7 +175,7 @@ impl State {
         matches!(known.as_slice(), [Some(leader)] if leads(*leader))
     }
 
-    pub(super) fn answers(&self, name: &str) -> bool {
+    pub(super) fn is_responding(&self, name: &str) -> bool {
         self.nodes.iter().any(|node| node.name == name && node.status.is_some())
     }
 
@@ -197,12 +199,12 @@ impl State {
         let json = json!({"network": self.network, "nodes": nodes, "recoveries": recoveries});
         output.data(
             &json,
-            self.text() + &recoveries::lines(&self.recoveries) + &self.accused(),
+            self.text() + &recoveries::lines(&self.recoveries) + &self.misbehaviour_lines(),
         )
     }
 
     /// One line per reported misbehaviour, with the node that has the evidence.
-    fn accused(&self) -> String {
+    fn misbehaviour_lines(&self) -> String {
         let of = |node: &NodeState| {
             let accused = node.status.iter().flat_map(|status| &status.accused);
             let lines =
@@ -229,7 +231,7 @@ impl State {
             let of = |field: fn(&NodeStatus) -> String| node.status.as_ref().map_or_else(|| "-".to_owned(), field);
             rows.add_row([
                 node.name.clone(),
-                node.shown_role(),
+                node.role_with_notes(),
                 of(|status| status.term.to_string()),
                 of(|status| status.tip.height.to_string()),
                 of(|status| status.executed.height.to_string()),
@@ -237,7 +239,7 @@ impl State {
                 of(|status| status.tip.hash.to_string().chars().take(16).collect()),
                 node.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()),
                 node.address.clone(),
-                node.http().unwrap_or_else(|| "-".to_owned()),
+                node.http_url().unwrap_or_else(|| "-".to_owned()),
             ]);
         }
         format!("network {}\n{}", self.network, rows.trim_fmt())
@@ -246,25 +248,25 @@ impl State {
 
 impl NodeState {
     /// A node that is not known to run on this machine.
-    fn elsewhere(node: &Node) -> Self {
+    fn remote(node: &Node) -> Self {
         Self {
             slot: node.slot,
             name: node.name.clone(),
             address: node.address.clone(),
-            here: None,
+            local: None,
             pid: None,
             status: None,
         }
     }
 
     /// The URL of the node's HTTP API and explorer, from its configuration.
-    fn http(&self) -> Option<String> {
-        let config = ConfigFile::read(&self.here.as_ref()?.dir).ok()?;
+    fn http_url(&self) -> Option<String> {
+        let config = ConfigFile::read(&self.local.as_ref()?.dir).ok()?;
         config.http.map(|http| http.url())
     }
 
     fn role(&self) -> &str {
-        match (&self.status, &self.here, self.pid) {
+        match (&self.status, &self.local, self.pid) {
             (Some(status), _, _) => &status.role,
             (None, Some(_), None) => "stopped",
             (None, _, _) => "unreachable",
@@ -272,13 +274,13 @@ impl NodeState {
     }
 
     /// The node's role, followed by any problems and its sync progress.
-    fn shown_role(&self) -> String {
-        let mut notes = self.status.as_ref().map(hindrances).unwrap_or_default();
+    fn role_with_notes(&self) -> String {
+        let mut notes = self.status.as_ref().map(not_ready_reasons).unwrap_or_default();
         notes.extend(
             self.status
                 .as_ref()
                 .and_then(|status| status.arriving)
-                .map(arriving_text),
+                .map(sync_progress_text),
         );
         if notes.is_empty() {
             return self.role().to_owned();
@@ -300,20 +302,20 @@ impl NodeState {
             "certified": of(|status| status.certified.to_string()),
             "tip": of(|status| status.tip.hash.to_string()),
             "state_digest": of(|status| status.executed.state_digest.to_string()),
-            "not_ready": self.status.as_ref().map(hindrances),
-            "clock": self.status.as_ref().map(|status| clock(&status.clock)),
-            "disk": self.status.as_ref().map(|status| disk(&status.disk)),
-            "arriving": self.status.as_ref().and_then(|status| status.arriving).map(arriving),
-            "accused": self.status.as_ref().map(|status| status.accused.iter().map(accused).collect::<Vec<_>>()),
-            "http": self.http(),
+            "not_ready": self.status.as_ref().map(not_ready_reasons),
+            "clock": self.status.as_ref().map(|status| clock_json(&status.clock)),
+            "disk": self.status.as_ref().map(|status| disk_json(&status.disk)),
+            "arriving": self.status.as_ref().and_then(|status| status.arriving).map(sync_progress_json),
+            "accused": self.status.as_ref().map(|status| status.accused.iter().map(misbehaviour_json).collect::<Vec<_>>()),
+            "http": self.http_url(),
             "quic": self.address,
-            "data": self.here.as_ref().map(Member::data),
+            "data": self.local.as_ref().map(Member::data_dir),
         })
     }
 }
 
 /// The reasons why a responding node cannot fully perform its role.
-fn hindrances(status: &NodeStatus) -> Vec<String> {
+fn not_ready_reasons(status: &NodeStatus) -> Vec<String> {
     let mut found = Vec::new();
     if status.disk.full {
         found.push("disk full".to_owned());
@@ -330,26 +332,26 @@ fn hindrances(status: &NodeStatus) -> Vec<String> {
 }
 
 /// The progress of state sync or backfill, as text.
-fn arriving_text(Arriving { step, done, total }: Arriving) -> String {
+fn sync_progress_text(Arriving { step, done, total }: Arriving) -> String {
     match done.saturating_mul(100).checked_div(total) {
         Some(percent) => format!("fetches {} {percent} %", step.name()),
         None => format!("fetches {}", step.name()),
     }
 }
 
-fn arriving(Arriving { step, done, total }: Arriving) -> Value {
+fn sync_progress_json(Arriving { step, done, total }: Arriving) -> Value {
     json!({ "step": step.name(), "done": done.to_string(), "total": total.to_string() })
 }
 
-fn accused(Accused { slot, lie, file }: &Accused) -> Value {
+fn misbehaviour_json(Accused { slot, lie, file }: &Accused) -> Value {
     json!({ "slot": slot.to_string(), "lie": lie, "file": file })
 }
 
-fn clock(clock: &ClockStatus) -> Value {
+fn clock_json(clock: &ClockStatus) -> Value {
     json!({ "ahead_ms": clock.ahead_ms.to_string(), "wrong": clock.wrong })
 }
 
-fn disk(disk: &DiskStatus) -> Value {
+fn disk_json(disk: &DiskStatus) -> Value {
     json!({
         "free": disk.free.to_string(),
         "floor": disk.floor.to_string(),
@@ -391,7 +393,7 @@ mod tests {
             slot: status.slot,
             name: status.name.clone(),
             address: "127.0.0.1:7000".to_owned(),
-            here: None,
+            local: None,
             pid: None,
             status: Some(status),
         }
@@ -400,14 +402,14 @@ mod tests {
     #[test]
     fn what_keeps_a_node_from_leading_is_shown_with_its_role_and_told_to_programs() {
         let sound = state(DiskStatus::default(), ClockStatus::default());
-        assert_eq!(sound.shown_role(), "follower");
+        assert_eq!(sound.role_with_notes(), "follower");
         let mut new = state(DiskStatus::default(), ClockStatus::default());
         new.status.as_mut().unwrap().arriving = Some(Arriving {
             step: ArrivalStep::History,
             done: 1,
             total: 3,
         });
-        assert_eq!(new.shown_role(), "follower (fetches history 33 %)");
+        assert_eq!(new.role_with_notes(), "follower (fetches history 33 %)");
         assert_eq!(new.json()["arriving"]["step"], "history");
         assert_eq!(sound.json()["not_ready"], json!([]));
         let full = DiskStatus {
@@ -420,7 +422,7 @@ mod tests {
         };
         let both = state(full, behind);
         let clock = "clock 3.5 s behind the others', does not stand for election";
-        assert_eq!(both.shown_role(), format!("follower (disk full, {clock})"));
+        assert_eq!(both.role_with_notes(), format!("follower (disk full, {clock})"));
         assert_eq!(both.json()["not_ready"], json!(["disk full", clock]));
         assert_eq!(both.json()["clock"], json!({"ahead_ms": "-3540", "wrong": true}));
         let ahead = ClockStatus {
@@ -429,9 +431,9 @@ mod tests {
         };
         let ahead = state(DiskStatus::default(), ahead);
         assert!(
-            ahead.shown_role().contains("8.0 s ahead of the others'"),
+            ahead.role_with_notes().contains("8.0 s ahead of the others'"),
             "{}",
-            ahead.shown_role()
+            ahead.role_with_notes()
         );
     }
 }

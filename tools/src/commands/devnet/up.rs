@@ -20,11 +20,11 @@ use crate::output::progress::Progress;
 use crate::session::{GENESIS_FILE, block_on};
 
 /// Number of attempts to create a network, in case another program takes a port just before a node binds it.
-const TRIES: usize = 4;
+const CREATE_ATTEMPTS: usize = 4;
 /// How long to keep restarting a node whose directory is locked. A killed process takes a moment to release it.
-const RETRY: Duration = Duration::from_secs(3);
+const RESTART_WINDOW: Duration = Duration::from_secs(3);
 /// Delay before each such restart.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RESTART_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of nodes in a development network.
 const MAX_NODES: i64 = 16;
 
@@ -45,7 +45,7 @@ impl Up {
     pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         let dir = self.dir.path(global)?;
         fs::create_dir_all(&dir).map_err(|error| Failure::file(&dir, "create", &error))?;
-        let program = process::program()?;
+        let program = process::find_node_program()?;
         let wait = global.timeout.unwrap_or(START_WAIT);
         let mut tries = 0_usize;
         let (place, children) = loop {
@@ -62,24 +62,24 @@ impl Up {
                 down(&place, output)?;
             }
             let taken = failure.message.contains("in use");
-            if !(made && taken && tries < TRIES) {
+            if !(made && taken && tries < CREATE_ATTEMPTS) {
                 return Err(failure);
             }
             drop(children);
-            create::take_back(&place.dir, self.count())?;
+            create::remove_unstarted(&place.dir, self.node_count())?;
         };
         super::status::show(&place, output)?;
         if self.detach {
             return Ok(());
         }
         output.note("the nodes are running; press Ctrl-C to stop them");
-        let stayed = block_on(stay(children, output));
+        let stayed = block_on(wait_for_signal(children, output));
         down(&place, output)?;
         output.note("all nodes have stopped; their data is kept");
         stayed
     }
 
-    fn count(&self) -> u32 {
+    fn node_count(&self) -> u32 {
         self.nodes.unwrap_or(3)
     }
 
@@ -90,17 +90,17 @@ impl Up {
         let ports = if genesis.exists() {
             Vec::new()
         } else {
-            create::create(dir, self.count(), program)?
+            create::create(dir, self.node_count(), program)?
         };
         let place = Place::open(dir)?;
-        let there = place.members.len();
+        let there = place.nodes.len();
         if let Some(wanted) = self.nodes.filter(|wanted| usize::try_from(*wanted) != Ok(there)) {
             let text = format!("the network in {} has {there} nodes, not {wanted}", dir.display());
             return Err(Failure::usage(text).hint("omit --nodes, or choose another directory"));
         }
         drop(ports);
         let mut children = Vec::new();
-        for member in &place.members {
+        for member in &place.nodes {
             if member.process()?.is_none() {
                 children.push(member.start(program)?);
             }
@@ -121,21 +121,21 @@ pub(super) fn wait_for(
     session.run(async {
         loop {
             for child in children.iter_mut() {
-                let Some(failure) = child.ended() else { continue };
-                if begun.elapsed() > RETRY || !child.found_directory_in_use() {
+                let Some(failure) = child.exit_error() else { continue };
+                if begun.elapsed() > RESTART_WINDOW || !child.found_directory_in_use() {
                     return Err(failure);
                 }
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(RESTART_DELAY).await;
                 let _lock = place.lock()?;
-                let member = place.member(&child.name)?;
+                let member = place.node(&child.name)?;
                 if member.process()?.is_some() {
                     // Another program has started it meanwhile.
                     return Err(failure);
                 }
                 *child = member.start(program)?;
             }
-            let mut state = State::of(place)?;
-            state.ask(&session.client).await?;
+            let mut state = State::from_devnet(place)?;
+            state.query_nodes(&session.client).await?;
             if wanted(&state) {
                 return Ok(());
             }
@@ -150,7 +150,7 @@ pub(super) fn wait_for(
 }
 
 /// Waits for SIGINT, SIGTERM or SIGHUP, and reports nodes that exit in the meantime.
-async fn stay(mut children: Vec<Child>, output: Output) -> Result<(), Failure> {
+async fn wait_for_signal(mut children: Vec<Child>, output: Output) -> Result<(), Failure> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -160,7 +160,7 @@ async fn stay(mut children: Vec<Child>, output: Output) -> Result<(), Failure> {
             _ = interrupt.recv() => return Ok(()),
             _ = terminate.recv() => return Ok(()),
             _ = hangup.recv() => return Ok(()),
-            _ = beat.tick() => children.retain_mut(|child| match child.ended() {
+            _ = beat.tick() => children.retain_mut(|child| match child.exit_error() {
                 Some(failure) => {
                     output.note(&failure.message);
                     false

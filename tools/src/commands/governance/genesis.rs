@@ -75,7 +75,7 @@ impl Genesis {
 impl Sign {
     fn run(&self, output: Output) -> Result<(), Failure> {
         let mut document = GenesisDocument::read(&self.file)?;
-        let key = passphrase::open(&self.key)?;
+        let key = passphrase::load_secret_key(&self.key)?;
         let organisations = &document.membership.organisations;
         let of_key = || organisations.iter().find(|listed| listed.key == key.public());
         let Some(organisation) = self
@@ -93,7 +93,7 @@ impl Sign {
         };
         ceremony::sign(&mut document, &organisation, &key)?;
         document.replace(&self.file)?;
-        let missing = unsigned(&document);
+        let missing = missing_signers(&document);
         let network = network_id(&document);
         let text = if missing.is_empty() {
             format!(
@@ -133,13 +133,13 @@ impl Check {
         let text = format!(
             "{}: {count} problem(s) found; the first: {}",
             self.file.display(),
-            findings_first(&lines)
+            first_line(&lines)
         );
         Err(Failure::new(Exit::Verification, "incomplete", text))
     }
 }
 
-fn findings_first(lines: &[String]) -> &str {
+fn first_line(lines: &[String]) -> &str {
     lines.first().map_or("", String::as_str)
 }
 
@@ -157,7 +157,7 @@ fn network_id(document: &GenesisDocument) -> Option<String> {
 }
 
 /// The organisations that have not signed.
-fn unsigned(document: &GenesisDocument) -> Vec<String> {
+fn missing_signers(document: &GenesisDocument) -> Vec<String> {
     let signed = |name: &str| document.approvals.iter().any(|approval| approval.organisation == name);
     let organisations = document.membership.organisations.iter();
     organisations

@@ -55,7 +55,7 @@ impl Key {
 impl Generate {
     fn run(&self, output: Output) -> Result<(), Failure> {
         let passphrase = if self.encrypt {
-            Some(passphrase::choose()?)
+            Some(passphrase::new_passphrase()?)
         } else {
             None
         };
@@ -75,7 +75,7 @@ impl Show {
         let (key, encrypted) = match key_file::read_public(&self.file)? {
             Some(key) => (key, false),
             None => (
-                passphrase::open(&self.file)?.public(),
+                passphrase::load_secret_key(&self.file)?.public(),
                 key_file::is_encrypted(&self.file)?,
             ),
         };

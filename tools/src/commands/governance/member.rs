@@ -119,7 +119,7 @@ impl Member {
             Self::List(list) => list.run(global, output),
             Self::Add(add) => add.run(global, output),
             Self::SetRoles(set) => set.run(global, output),
-            Self::Revoke(revoke) => revoke.asking.ask(global, output, |membership, _| {
+            Self::Revoke(revoke) => revoke.asking.request_change(global, output, |membership, _| {
                 revoke.names.iter().try_for_each(|name| {
                     let key = find(membership, name)?.key;
                     membership.members.retain(|member| member.key != key);
@@ -128,7 +128,7 @@ impl Member {
             }),
             Self::Rotate(rotate) => {
                 let key = passphrase::public_key(&rotate.member_key)?;
-                rotate.asking.ask(global, output, |membership, _| {
+                rotate.asking.request_change(global, output, |membership, _| {
                     find(membership, &rotate.name)?.key = key;
                     Ok(())
                 })
@@ -170,7 +170,7 @@ impl Add {
 
     fn add_one(&self, global: &Global, output: Output, name: &str, key: &str) -> Result<(), Failure> {
         let key = passphrase::public_key(key)?;
-        self.asking.ask(global, output, |membership, approvers| {
+        self.asking.request_change(global, output, |membership, approvers| {
             membership.members.push(Listed {
                 key,
                 name: name.to_owned(),
@@ -184,10 +184,11 @@ impl Add {
     fn add_file(&self, global: &Global, output: Output, path: &Path) -> Result<(), Failure> {
         let roles = read_roles(&self.roles.join(",")).map_err(Failure::usage)?;
         let file = file::MembersFile::read(path, &self.format)?;
-        self.asking.ask_with(global, output, async |membership, approvers, _| {
-            let organisation = self.organisation(membership, approvers)?;
-            file.add_to(membership, &organisation, &roles)
-        })
+        self.asking
+            .request_change_with(global, output, async |membership, approvers, _| {
+                let organisation = self.organisation(membership, approvers)?;
+                file.add_to(membership, &organisation, &roles)
+            })
     }
 
     fn organisation(&self, membership: &Membership, approvers: &Approvers) -> Result<String, Failure> {
@@ -203,7 +204,7 @@ impl SetRoles {
         if roles.is_empty() && !self.none {
             return Err(Failure::usage("no role was given").hint("to remove all roles, use --none"));
         }
-        self.asking.ask(global, output, |membership, _| {
+        self.asking.request_change(global, output, |membership, _| {
             find(membership, &self.name)?.roles = roles;
             Ok(())
         })

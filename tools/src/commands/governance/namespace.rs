@@ -73,13 +73,13 @@ impl Namespace {
             Self::Add(definition) => definition.add(global, output),
             Self::SetWriters(definition) => {
                 let writers = read_writers(&definition.writers.join(","))?;
-                definition.asking.ask(global, output, |membership, _| {
+                definition.asking.request_change(global, output, |membership, _| {
                     require_grantees(membership, &writers)?;
                     find(membership, &definition.name)?.writers = writers;
                     Ok(())
                 })
             }
-            Self::Remove(remove) => remove.asking.ask(global, output, |membership, _| {
+            Self::Remove(remove) => remove.asking.request_change(global, output, |membership, _| {
                 find(membership, &remove.name)?;
                 membership.namespaces.retain(|listed| listed.name != remove.name);
                 Ok(())
@@ -91,25 +91,26 @@ impl Namespace {
 impl Definition {
     fn add(&self, global: &Global, output: Output) -> Result<(), Failure> {
         let (name, writers) = (&self.name, read_writers(&self.writers.join(","))?);
-        self.asking.ask_with(global, output, async |membership, _, client| {
-            if find(membership, name).is_ok() {
-                let text = format!("the network already has a namespace '{name}'");
-                return Err(Failure::general("invalid_change", text)
-                    .hint("change who may write to it with `quipu namespace set-writers`"));
-            }
-            require_grantees(membership, &writers)?;
-            membership.namespaces.push(NamespaceRights {
-                name: name.clone(),
-                writers,
-            });
-            let mut first_key = ReadOptions::default();
-            first_key.limit = 1;
-            let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-            let has_data = !client.scan(name, b"", &first_key, wait).await?.items.is_empty();
-            Ok(Vec::from_iter(has_data.then(|| {
-                format!("an earlier namespace '{name}' left keys in the state; the new namespace starts with them")
-            })))
-        })
+        self.asking
+            .request_change_with(global, output, async |membership, _, client| {
+                if find(membership, name).is_ok() {
+                    let text = format!("the network already has a namespace '{name}'");
+                    return Err(Failure::general("invalid_change", text)
+                        .hint("change who may write to it with `quipu namespace set-writers`"));
+                }
+                require_grantees(membership, &writers)?;
+                membership.namespaces.push(NamespaceRights {
+                    name: name.clone(),
+                    writers,
+                });
+                let mut first_key = ReadOptions::default();
+                first_key.limit = 1;
+                let wait = global.timeout.unwrap_or(READ_TIMEOUT);
+                let has_data = !client.scan(name, b"", &first_key, wait).await?.items.is_empty();
+                Ok(Vec::from_iter(has_data.then(|| {
+                    format!("an earlier namespace '{name}' left keys in the state; the new namespace starts with them")
+                })))
+            })
     }
 }
 

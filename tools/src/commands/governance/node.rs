@@ -12,12 +12,12 @@ use quipu_ledger::membership::{Membership, Node as Listed, NodeRole};
 use serde_json::{Value, json};
 
 use crate::args::{Global, Identity};
-use crate::commands::governance::reconfigure::{Approvers, Approving, Asking, role};
+use crate::commands::governance::reconfigure::{Approvers, Approving, Asking, role_name};
 use crate::error::Failure;
 use crate::output::Output;
 use crate::output::table::table;
 use crate::rpc::membership::InForce;
-use crate::session::{READ_TIMEOUT, Session, unexpected};
+use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// Manage nodes: list, add, promote, remove, rotate keys, transfer leadership.
 #[derive(Debug, Subcommand)]
@@ -104,24 +104,24 @@ impl Node {
         match self {
             Self::List(list) => list.run(global, output),
             Self::Add(add) => add.run(global, output),
-            Self::Promote(named) => named.asking.ask(global, output, |membership, _| {
+            Self::Promote(named) => named.asking.request_change(global, output, |membership, _| {
                 named.names.iter().try_for_each(|name| {
                     find(membership, name)?.role = NodeRole::Voter;
                     Ok(())
                 })
             }),
-            Self::Remove(named) => named.asking.ask(global, output, |membership, _| {
+            Self::Remove(named) => named.asking.request_change(global, output, |membership, _| {
                 named
                     .names
                     .iter()
-                    .try_for_each(|name| take_out(membership, name).map(drop))
+                    .try_for_each(|name| remove_node(membership, name).map(drop))
             }),
-            Self::Replace(exchange) => exchange.asking.ask(global, output, |membership, _| {
-                let gone = take_out(membership, &exchange.name)?;
-                put_in(membership, &NodeFile::read(&exchange.file)?, gone.organisation);
+            Self::Replace(exchange) => exchange.asking.request_change(global, output, |membership, _| {
+                let gone = remove_node(membership, &exchange.name)?;
+                add_learner(membership, &NodeFile::read(&exchange.file)?, gone.organisation);
                 Ok(())
             }),
-            Self::Rotate(exchange) => exchange.asking.ask(global, output, |membership, _| {
+            Self::Rotate(exchange) => exchange.asking.request_change(global, output, |membership, _| {
                 let (node, file) = (find(membership, &exchange.name)?, NodeFile::read(&exchange.file)?);
                 if node.incarnation != file.incarnation {
                     let text = format!(
@@ -152,14 +152,14 @@ fn find<'m>(membership: &'m mut Membership, name: &str) -> Result<&'m mut Listed
     })
 }
 
-fn take_out(membership: &mut Membership, name: &str) -> Result<Listed, Failure> {
+fn remove_node(membership: &mut Membership, name: &str) -> Result<Listed, Failure> {
     let gone = find(membership, name)?.clone();
     membership.nodes.retain(|node| node.slot != gone.slot);
     Ok(gone)
 }
 
 /// Adds the node as a learner in the next free slot.
-pub(crate) fn put_in(membership: &mut Membership, file: &NodeFile, organisation: String) {
+pub(crate) fn add_learner(membership: &mut Membership, file: &NodeFile, organisation: String) {
     let slot = membership.next_slot;
     membership.next_slot = slot.next();
     membership.nodes.push(Listed {
@@ -177,15 +177,16 @@ impl Add {
     fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         let files = self.files.iter().map(|file| NodeFile::read(file));
         let files = files.collect::<Result<Vec<_>, _>>()?;
-        self.asking.ask(global, output, |membership, approvers: &Approvers| {
-            let organisation = self.organisation.clone().or_else(|| approvers.organisation(membership));
-            let organisation =
-                organisation.ok_or_else(|| Failure::usage("specify the node's organisation with --organisation"))?;
-            for file in &files {
-                put_in(membership, file, organisation.clone());
-            }
-            Ok(())
-        })
+        self.asking
+            .request_change(global, output, |membership, approvers: &Approvers| {
+                let organisation = self.organisation.clone().or_else(|| approvers.organisation(membership));
+                let organisation = organisation
+                    .ok_or_else(|| Failure::usage("specify the node's organisation with --organisation"))?;
+                for file in &files {
+                    add_learner(membership, file, organisation.clone());
+                }
+                Ok(())
+            })
     }
 }
 
@@ -200,7 +201,7 @@ impl List {
             rows.add_row([
                 node.name.clone(),
                 node.slot.to_string(),
-                role(node.role).to_owned(),
+                role_name(node.role).to_owned(),
                 node.organisation.clone(),
                 node.address.clone(),
                 node.key.to_string(),
@@ -223,7 +224,7 @@ fn node_json(node: &Listed) -> Value {
     json!({
         "name": node.name,
         "slot": node.slot.to_string(),
-        "role": role(node.role),
+        "role": role_name(node.role),
         "organisation": node.organisation,
         "address": node.address,
         "key": node.key.to_string(),
@@ -236,7 +237,7 @@ impl Transfer {
         let keys = self.approving.keys(global)?;
         let key = keys.into_iter().next();
         let key = key.ok_or_else(|| Failure::usage("a leadership transfer needs an administrator's key"))?;
-        let session = Session::of(global, key)?;
+        let session = Session::with_key(global, key)?;
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
         session.run(async {
             let mut now = InForce::read(&session.client, wait).await?;
@@ -244,7 +245,7 @@ impl Transfer {
                 Some(name) => Some(find(&mut now.membership, name)?.slot),
                 None => None,
             };
-            let client = session.towards(&now.membership)?;
+            let client = session.client_for(&now.membership)?;
             let answer = client.call(Call::Transfer { to }, wait).await;
             client.close().await;
             match answer? {
@@ -253,7 +254,7 @@ impl Transfer {
                     output.data(&json!({"to": self.name}), format!("transferring leadership to {whom}"))
                 }
                 Answer::Unavailable(unavailable) => Err(unavailable.into()),
-                other => Err(unexpected(&other)),
+                other => Err(unexpected_response(&other)),
             }
         })
     }

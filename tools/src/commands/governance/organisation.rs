@@ -95,13 +95,13 @@ impl Organisation {
         match self {
             Self::List(list) => list.run(global, output),
             Self::Add(add) => add.run(global, output),
-            Self::Remove(removal) => removal.asking.ask(global, output, |membership, _| {
+            Self::Remove(removal) => removal.asking.request_change(global, output, |membership, _| {
                 removal.threshold.apply(membership);
                 remove(membership, &removal.name)
             }),
             Self::Rotate(rotate) => {
                 let key = passphrase::public_key(&rotate.new_key)?;
-                rotate.asking.ask(global, output, |membership, _| {
+                rotate.asking.request_change(global, output, |membership, _| {
                     if find(membership, &rotate.name)?.key != key {
                         require_unused_key(membership, &key)?;
                     }
@@ -116,7 +116,7 @@ impl Organisation {
 impl Add {
     fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         let file = OrganisationFile::read(&self.file)?;
-        self.asking.ask(global, output, |membership, _| {
+        self.asking.request_change(global, output, |membership, _| {
             self.threshold.apply(membership);
             admit(membership, &file).map_err(|failure| Failure {
                 message: format!("{}: {}", self.file.display(), failure.message),
@@ -175,7 +175,7 @@ fn admit(membership: &mut Membership, file: &OrganisationFile) -> Result<(), Fai
         }
         require_unused_key(membership, &node.key)?;
         // The leader refuses a voter that has not caught up, whatever role the file asks for.
-        node::put_in(membership, node, file.name.clone());
+        node::add_learner(membership, node, file.name.clone());
     }
     membership.organisations.push(membership::Organisation {
         name: file.name.clone(),

@@ -67,7 +67,7 @@ impl Parameter {
     pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         match self {
             Self::List(list) => list.run(global, output),
-            Self::Set(set) => set.asking.ask(global, output, |membership, _| {
+            Self::Set(set) => set.asking.request_change(global, output, |membership, _| {
                 assign(&mut membership.parameters, set.name, &set.value)
             }),
         }

@@ -28,8 +28,8 @@ use quipu_ledger::membership::{ChangeRequest, Membership, SignedRequest};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::diff::{difference, printable, role, writers_text};
-pub(crate) use self::summary::{Summary, Told, approved, words};
+pub(crate) use self::diff::{diff_memberships, printable, role_name, writers_text};
+pub(crate) use self::summary::{Summary, Told, approving_organisations, request_file_header};
 pub(crate) use self::validation::{key_holder, require_unused_key};
 use self::validation::{normalise, validate};
 use crate::args::{Global, Identity};
@@ -38,10 +38,10 @@ use crate::output::Output;
 use crate::output::format::read_duration;
 use crate::rpc::chain_time;
 use crate::rpc::membership::InForce;
-use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, passphrase, unexpected};
+use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, passphrase, unexpected_response};
 
 /// How often to poll for the change to take effect.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Options for approving and submitting a membership change request.
 #[derive(Args, Clone, Debug)]
@@ -75,7 +75,7 @@ impl Approving {
         let own = own.filter(|file| self.administrators.is_empty() && file.is_file());
         let files = self.administrators.iter().chain(&own);
         let keys = files
-            .map(|file| passphrase::open(file))
+            .map(|file| passphrase::load_secret_key(file))
             .collect::<Result<Vec<_>, _>>()?;
         if keys.is_empty() {
             return Err(Failure::usage("the change needs an administrator's approval")
@@ -88,19 +88,19 @@ impl Approving {
 impl Asking {
     /// Applies `edit` to the active membership and submits the result as a change, or writes the request to the
     /// `--sign` file. `edit` may leave the lists unsorted.
-    pub(crate) fn ask(
+    pub(crate) fn request_change(
         &self,
         global: &Global,
         output: Output,
         edit: impl FnOnce(&mut Membership, &Approvers) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        self.ask_with(global, output, async |membership, approvers, _| {
+        self.request_change_with(global, output, async |membership, approvers, _| {
             edit(membership, approvers).map(|()| Vec::new())
         })
     }
 
     /// Like [`Self::request_change`], with an `edit` that can read from the network and returns additional warnings.
-    pub(crate) fn ask_with(
+    pub(crate) fn request_change_with(
         &self,
         global: &Global,
         output: Output,
@@ -110,7 +110,7 @@ impl Asking {
         let session = Session::open_or(global, &self.identity, approvers.0.first())?;
         let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
         session.run(async {
-            let before = settled(&session.client, wait).await?;
+            let before = await_stable_membership(&session.client, wait).await?;
             let mut after = before.membership.clone();
             let warnings = edit(&mut after, &approvers, &session.client).await?;
             normalise(&mut after);
@@ -123,7 +123,7 @@ impl Asking {
             validate(&before.membership, &after)?;
             let chain_time = chain_time::if_ahead(&session, output).await;
             let mut signed = SignedRequest {
-                request: self.request(&before, after, chain_time)?,
+                request: self.build_request(&before, after, chain_time)?,
                 approvals: Vec::new(),
             };
             approvers.approve(&mut signed, &before.membership)?;
@@ -131,8 +131,8 @@ impl Asking {
             summary.warnings.extend(warnings);
             let Some(file) = &self.sign else {
                 let other = approvers.remaining_session(global, &session, &signed.request.membership)?;
-                let height = carry_out(other.as_ref().unwrap_or(&session), &before, &signed, wait).await?;
-                return told(output, &signed, &summary, height);
+                let height = submit_change(other.as_ref().unwrap_or(&session), &before, &signed, wait).await?;
+                return print_completed(output, &signed, &summary, height);
             };
             let request = RequestFile::new(before.block, signed);
             let request = request.ok_or_else(|| {
@@ -141,13 +141,13 @@ impl Asking {
                     "the node sent a membership block that does not match the request",
                 )
             })?;
-            request.create(file, &words(&request))?;
+            request.create(file, &request_file_header(&request))?;
             let text = format!("written to {}; nothing was sent", file.display());
             summary.print(output, json!({"file": file}), &text)
         })
     }
 
-    fn request(
+    fn build_request(
         &self,
         before: &InForce,
         membership: Membership,
@@ -165,7 +165,7 @@ impl Asking {
 }
 
 /// Prints a completed change, with the `height` that [`submit_change`] returned.
-pub(crate) fn told(
+pub(crate) fn print_completed(
     output: Output,
     signed: &SignedRequest,
     summary: &Summary,
@@ -202,7 +202,7 @@ impl Approvers {
     ) -> Result<Option<Session>, Failure> {
         let remains = |key: &SecretKey| key_holder(after, &key.public()).is_some();
         let other = self.0.iter().find(|key| !remains(&session.key) && remains(key));
-        other.map(|key| Session::of(global, key.clone())).transpose()
+        other.map(|key| Session::with_key(global, key.clone())).transpose()
     }
 
     /// Signs the request with each key, replacing any earlier approval by the same organisation.
@@ -224,7 +224,7 @@ impl Approvers {
 }
 
 /// Waits until no change is in progress, then returns the active membership.
-async fn settled(client: &Client, wait: Duration) -> Result<InForce, Failure> {
+async fn await_stable_membership(client: &Client, wait: Duration) -> Result<InForce, Failure> {
     let begun = Instant::now();
     loop {
         let found = InForce::read(client, wait.min(READ_TIMEOUT)).await?;
@@ -239,19 +239,19 @@ async fn settled(client: &Client, wait: Duration) -> Result<InForce, Failure> {
             return Err(Failure::new(Exit::Unavailable, "change_under_way", text)
                 .hint("check with `quipu network status` that enough nodes are running"));
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Sends a request to the current nodes until its outcome is known, resending it after a leader change. Returns the
 /// height at which it took effect, or `None` if the change removed the session's key before that could be read.
-pub(crate) async fn carry_out(
+pub(crate) async fn submit_change(
     session: &Session,
     before: &InForce,
     signed: &SignedRequest,
     wait: Duration,
 ) -> Result<Option<Height>, Failure> {
-    let client = session.towards(&before.membership)?;
+    let client = session.client_for(&before.membership)?;
     let until = Instant::now().checked_add(wait).unwrap_or_else(Instant::now);
     let read = async |wait| {
         let now = InForce::read(&client, wait).await?;
@@ -263,7 +263,7 @@ pub(crate) async fn carry_out(
         accepted.set(accepted.get() || refusal.is_none());
         Ok(refusal)
     };
-    let done = follow(before.block.header().height, signed.request.hash(), until, read, send).await;
+    let done = await_outcome(before.block.header().height, signed.request.hash(), until, read, send).await;
     client.close().await;
     let removes_own_key = key_holder(&signed.request.membership, &session.key.public()).is_none();
     let lacks_approvals =
@@ -281,7 +281,7 @@ pub(crate) async fn carry_out(
 
 /// Sends the request `hash`, which builds on the membership block at `before`, until its outcome is known. `read`
 /// returns the height of the active membership and its [`ActiveMembership::request`].
-async fn follow(
+async fn await_outcome(
     before: Height,
     hash: Hash,
     until: Instant,
@@ -325,7 +325,7 @@ async fn follow(
                 Err(failure) => return Err(failure),
             },
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -346,7 +346,7 @@ async fn send(client: &Client, signed: &SignedRequest, wait: Duration) -> Result
             if passes { Ok(Some(failure)) } else { Err(failure) }
         }
         Answer::Unavailable(unavailable) => Ok(Some(unavailable.into())),
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }
 
@@ -364,7 +364,7 @@ mod tests {
         };
         let send = async |_| Err(Failure::general("invalid_change", "stale"));
         let until = Instant::now().checked_add(Duration::from_secs(60)).unwrap();
-        crate::session::block_on(follow(Height(0), hash, until, read, send))
+        crate::session::block_on(await_outcome(Height(0), hash, until, read, send))
     }
 
     #[test]
@@ -385,7 +385,7 @@ mod tests {
         };
         let send = async |_| Ok(Some(Failure::general("behind", "not yet")));
         let until = Instant::now().checked_add(Duration::from_secs(1)).unwrap();
-        let followed = crate::session::block_on(follow(Height(0), Hash::ZERO, until, read, send));
+        let followed = crate::session::block_on(await_outcome(Height(0), Hash::ZERO, until, read, send));
         assert_eq!(followed.unwrap_err().code, "behind");
     }
 }

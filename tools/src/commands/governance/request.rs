@@ -62,8 +62,8 @@ pub(crate) struct Send {
 impl Request {
     pub(crate) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         match self {
-            Self::Show(show) if is_recovery(&show.file) => tell::<SignedRecovery>(&show.file, output),
-            Self::Show(show) => tell::<SignedRequest>(&show.file, output),
+            Self::Show(show) if is_recovery(&show.file) => print_request::<SignedRecovery>(&show.file, output),
+            Self::Show(show) => print_request::<SignedRequest>(&show.file, output),
             Self::Sign(sign) if is_recovery(&sign.file) => sign.run::<SignedRecovery>(global, output),
             Self::Sign(sign) => sign.run::<SignedRequest>(global, output),
             Self::Send(send) => send.run(global, output),
@@ -81,8 +81,8 @@ impl Sign {
         let approvers = Approvers(self.approving.keys(global)?);
         let before = request.membership().clone();
         approvers.approve(&mut request.signed, &before)?;
-        request.replace(&self.file, &reconfigure::words(&request))?;
-        tell::<T>(&self.file, output)
+        request.replace(&self.file, &reconfigure::request_file_header(&request))?;
+        print_request::<T>(&self.file, output)
     }
 }
 
@@ -97,18 +97,18 @@ impl Send {
         }
         let request = RequestFile::<SignedRequest>::read(&self.file)?;
         let summary = Summary::of(&request.signed, request.membership());
-        let before = InForce::of(request.before().clone())?;
+        let before = InForce::from_block(request.before().clone())?;
         let session = Session::open(global, &self.identity)?;
         let wait = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
-        let height = session.run(reconfigure::carry_out(&session, &before, &request.signed, wait))?;
-        reconfigure::told(output, &request.signed, &summary, height)
+        let height = session.run(reconfigure::submit_change(&session, &before, &request.signed, wait))?;
+        reconfigure::print_completed(output, &request.signed, &summary, height)
     }
 }
 
-fn tell<T: Told>(file: &Path, output: Output) -> Result<(), Failure> {
+fn print_request<T: Told>(file: &Path, output: Output) -> Result<(), Failure> {
     let request = RequestFile::<T>::read(file)?;
     let (before, signed) = (request.before(), &request.signed);
-    let approved = reconfigure::approved(signed);
+    let approved = reconfigure::approving_organisations(signed);
     let need = request.membership().parameters.approvals;
     let json = json!({
         "request": signed.hash().to_string(),

@@ -31,11 +31,11 @@ pub(crate) struct Doctor {
 /// The severity of a check's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
-    Fine,
+    Passed,
     /// The node can run, but with reduced performance or at risk of failing soon.
-    Doubtful,
+    Warning,
     /// The node cannot do its work.
-    Wrong,
+    Failed,
 }
 
 /// The result of one check.
@@ -44,42 +44,42 @@ struct Finding {
     /// The name of the check.
     check: &'static str,
     verdict: Verdict,
-    said: String,
+    detail: String,
     /// The suggested fix. Empty if the check passed.
     advice: String,
 }
 
 impl Finding {
-    fn fine(check: &'static str, said: impl Into<String>) -> Self {
-        Self::of(check, Verdict::Fine, said, "")
+    fn passed(check: &'static str, said: impl Into<String>) -> Self {
+        Self::new(check, Verdict::Passed, said, "")
     }
 
-    fn doubtful(check: &'static str, said: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self::of(check, Verdict::Doubtful, said, advice)
+    fn warning(check: &'static str, said: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self::new(check, Verdict::Warning, said, advice)
     }
 
-    fn wrong(check: &'static str, said: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self::of(check, Verdict::Wrong, said, advice)
+    fn failed(check: &'static str, said: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self::new(check, Verdict::Failed, said, advice)
     }
 
-    fn of(check: &'static str, verdict: Verdict, said: impl Into<String>, advice: impl Into<String>) -> Self {
+    fn new(check: &'static str, verdict: Verdict, said: impl Into<String>, advice: impl Into<String>) -> Self {
         let (said, advice): (String, String) = (said.into(), advice.into());
         Self {
             check,
             verdict,
             // Parse errors that quote a line of a file end with a blank line.
-            said: said.trim_end().to_owned(),
+            detail: said.trim_end().to_owned(),
             advice,
         }
     }
 
     fn json(&self) -> Value {
         let advice = (!self.advice.is_empty()).then_some(&self.advice);
-        json!({"check": self.check, "verdict": self.verdict.name(), "detail": self.said, "hint": advice})
+        json!({"check": self.check, "verdict": self.verdict.name(), "detail": self.detail, "hint": advice})
     }
 
     fn text(&self) -> String {
-        let line = format!("{:<9} {:<14} {}", self.verdict.name(), self.check, self.said);
+        let line = format!("{:<9} {:<14} {}", self.verdict.name(), self.check, self.detail);
         if self.advice.is_empty() {
             return line;
         }
@@ -90,19 +90,19 @@ impl Finding {
 impl Verdict {
     const fn name(self) -> &'static str {
         match self {
-            Self::Fine => "fine",
-            Self::Doubtful => "doubtful",
-            Self::Wrong => "wrong",
+            Self::Passed => "fine",
+            Self::Warning => "doubtful",
+            Self::Failed => "wrong",
         }
     }
 }
 
 impl Doctor {
     pub(crate) fn run(&self, output: Output) -> Result<(), Failure> {
-        let findings = self.examine()?;
+        let findings = self.run_checks()?;
         let wrong = findings
             .iter()
-            .filter(|finding| finding.verdict == Verdict::Wrong)
+            .filter(|finding| finding.verdict == Verdict::Failed)
             .count();
         let lines: Vec<String> = findings.iter().map(Finding::text).collect();
         let checks: Vec<Value> = findings.iter().map(Finding::json).collect();
@@ -114,7 +114,7 @@ impl Doctor {
         Err(Failure::general("not_well", text).hint("each failed check suggests a fix"))
     }
 
-    fn examine(&self) -> Result<Vec<Finding>, Failure> {
+    fn run_checks(&self) -> Result<Vec<Finding>, Failure> {
         if !self.dir.is_dir() {
             let text = format!("{}: there is no such directory", self.dir.display());
             return Err(Failure::usage(text).hint("pass the directory created by `quipu-node init`"));
@@ -123,12 +123,12 @@ impl Doctor {
         let mut findings = vec![match &prepared {
             Ok(prepared) => {
                 let (network, listen) = (prepared.genesis.name(), prepared.config.listen);
-                Finding::fine(
+                Finding::passed(
                     "configuration",
                     format!("a node of network '{network}', listens on {listen}"),
                 )
             }
-            Err(error) => Finding::wrong(
+            Err(error) => Finding::failed(
                 "configuration",
                 error.to_string(),
                 "fix this first, then run `quipu doctor` again",
@@ -136,10 +136,10 @@ impl Doctor {
         }];
         let running = is_running(&self.dir);
         let config = prepared.as_ref().ok().map(|prepared| &prepared.config);
-        findings.extend(host::examine(config, &self.dir.join(start::LOCK_FILE)));
+        findings.extend(host::run_checks(config, &self.dir.join(start::LOCK_FILE)));
         if let Ok(prepared) = &prepared {
-            findings.extend(disk::examine(prepared, running));
-            findings.extend(peers::examine(prepared, self.passphrase.as_deref(), running)?);
+            findings.extend(disk::run_checks(prepared, running));
+            findings.extend(peers::run_checks(prepared, self.passphrase.as_deref(), running)?);
         }
         Ok(findings)
     }

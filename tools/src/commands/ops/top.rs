@@ -20,9 +20,9 @@ use crate::output::Output;
 use crate::session::{Session, runtime};
 
 /// How often the nodes are polled.
-const EVERY: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for keyboard input before checking for a new sample.
-const KEYS: Duration = Duration::from_millis(50);
+const INPUT_POLL_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Monitor the nodes of a network: roles, heights, rates, queues, and where transactions wait.
 #[derive(Args, Debug)]
@@ -40,23 +40,23 @@ impl Top {
         if self.once || output.is_json() || !stdout().is_terminal() {
             let view = session.run(async {
                 let mut watcher = Watcher::new(&session).await?;
-                watcher.look().await;
-                tokio::time::sleep(EVERY).await;
-                Ok(watcher.look().await)
+                watcher.sample().await;
+                tokio::time::sleep(REFRESH_INTERVAL).await;
+                Ok(watcher.sample().await)
             })?;
             return output.data(&view.json(), screen::text(&view));
         }
         let runtime = runtime()?;
         let (shows, mut views) = mpsc::channel(1);
         runtime.spawn(async move {
-            let watched = watch(&session, &shows).await;
+            let watched = poll_nodes(&session, &shows).await;
             if let Err(failure) = watched {
                 let _gone = shows.send(Err(failure)).await;
             }
             session.client.close().await;
         });
         let mut terminal = ratatui::try_init()?;
-        let ended = stay(&mut terminal, &mut views);
+        let ended = run_display(&mut terminal, &mut views);
         ratatui::restore();
         runtime.shutdown_timeout(Duration::from_millis(100));
         ended
@@ -64,13 +64,13 @@ impl Top {
 }
 
 /// Polls the nodes and sends each view to the display, until the receiver is dropped.
-async fn watch(session: &Session, shows: &mpsc::Sender<Result<View, Failure>>) -> Result<(), Failure> {
+async fn poll_nodes(session: &Session, shows: &mpsc::Sender<Result<View, Failure>>) -> Result<(), Failure> {
     let mut watcher = Watcher::new(session).await?;
-    let mut beat = tokio::time::interval(EVERY);
+    let mut beat = tokio::time::interval(REFRESH_INTERVAL);
     beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         beat.tick().await;
-        let view = watcher.look().await;
+        let view = watcher.sample().await;
         if shows.send(Ok(view)).await.is_err() {
             return Ok(());
         }
@@ -78,7 +78,7 @@ async fn watch(session: &Session, shows: &mpsc::Sender<Result<View, Failure>>) -
 }
 
 /// Draws each new view until the user presses q, Esc or Ctrl-C.
-fn stay(
+fn run_display(
     terminal: &mut ratatui::DefaultTerminal,
     views: &mut mpsc::Receiver<Result<View, Failure>>,
 ) -> Result<(), Failure> {
@@ -91,7 +91,7 @@ fn stay(
         if std::mem::take(&mut news) {
             terminal.draw(|frame| screen::draw(&last, frame.area(), frame.buffer_mut()))?;
         }
-        if !event::poll(KEYS)? {
+        if !event::poll(INPUT_POLL_TIMEOUT)? {
             continue;
         }
         match event::read()? {

@@ -23,9 +23,9 @@ const MAX_IN_FLIGHT: usize = 16;
 const BYTES_IN_FLIGHT: usize = 1024 * 1024;
 /// Timeout of the first attempt. The client retries a pruned block until its deadline, so a short one detects pruning
 /// sooner.
-const PROBE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before retrying on a node that has not executed the block yet.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Fetches transaction origins from the network. Use it inside [`Session::run`].
 pub(crate) struct Origins<'a> {
@@ -55,15 +55,15 @@ impl<'a> Origins<'a> {
     pub(crate) async fn of_block(&mut self, executed: &Executed) -> Result<Vec<Origin>, Failure> {
         let mut origins = Vec::new();
         for position in 0..executed.block.transactions().len() {
-            origins.extend(self.at(&executed.block, position).await?);
+            origins.extend(self.origin_at(&executed.block, position).await?);
         }
         Ok(origins)
     }
 
     /// The origin of one transaction, or `None` if no node has its block.
-    pub(crate) async fn of_receipt(&mut self, receipt: &Receipt) -> Result<Option<Origin>, Failure> {
+    pub(crate) async fn of_status(&mut self, receipt: &Receipt) -> Result<Option<Origin>, Failure> {
         let request = |wait| fetch(self.client.clone(), receipt.version.height, wait);
-        let fetched = match request(PROBE.min(self.wait)).await {
+        let fetched = match request(PROBE_TIMEOUT.min(self.wait)).await {
             Ok(fetched) => fetched,
             Err(_) => request(self.wait).await?,
         };
@@ -114,13 +114,13 @@ impl<'a> Origins<'a> {
     async fn find(&mut self, from: &Fetched, version: Version, id: TransactionId) -> Result<Option<Origin>, Failure> {
         let Fetched::Block(block) = from else { return Ok(None) };
         let position = usize::try_from(version.position).unwrap_or(usize::MAX);
-        match self.at(block, position).await? {
+        match self.origin_at(block, position).await? {
             Some(origin) if origin.transaction.id() == id => Ok(Some(origin)),
-            _ => Err(inconsistent(&format!("transaction {id} is not at {version}"))),
+            _ => Err(inconsistency_error(&format!("transaction {id} is not at {version}"))),
         }
     }
 
-    async fn at(&mut self, block: &Block, position: usize) -> Result<Option<Origin>, Failure> {
+    async fn origin_at(&mut self, block: &Block, position: usize) -> Result<Option<Origin>, Failure> {
         let height = block.header().membership;
         if self.membership.header().height != height {
             self.membership = match fetch(self.client.clone(), height, self.wait).await? {
@@ -129,7 +129,7 @@ impl<'a> Origins<'a> {
             };
         }
         let membership = self.membership.membership();
-        let membership = membership.ok_or_else(|| inconsistent(&format!("block {height} has no membership")))?;
+        let membership = membership.ok_or_else(|| inconsistency_error(&format!("block {height} has no membership")))?;
         let transaction = block.transactions().get(position);
         Ok(transaction.map(|transaction| Origin::new(transaction, block, membership)))
     }
@@ -143,11 +143,11 @@ async fn fetch(client: Client, height: Height, wait: Duration) -> Result<Fetched
         let (executed, last) = match client.call(call, wait).await? {
             Answer::Unavailable(Unavailable::NotKnownHere { from }) => return Ok(Fetched::Missing(from)),
             Answer::Unavailable(unavailable) => return Err(unavailable.into()),
-            answer => crate::rpc::block::read(answer)?,
+            answer => crate::rpc::block::decode_block_response(answer)?,
         };
         match executed {
             Some(executed) => return Ok(Fetched::Block(executed.block)),
-            None if begun.elapsed() < wait => tokio::time::sleep(PAUSE).await,
+            None if begun.elapsed() < wait => tokio::time::sleep(RETRY_DELAY).await,
             None => {
                 let text = format!("the responding node has executed only up to block {last}, not block {height}");
                 let failure = Failure::new(Exit::Unavailable, "unavailable", text);
@@ -157,7 +157,7 @@ async fn fetch(client: Client, height: Height, wait: Duration) -> Result<Fetched
     }
 }
 
-fn inconsistent(what: &str) -> Failure {
+fn inconsistency_error(what: &str) -> Failure {
     let failure = Failure::general(
         "protocol",
         format!("the nodes' responses contradict each other: {what}"),

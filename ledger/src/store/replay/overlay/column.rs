@@ -13,13 +13,13 @@ use crate::store::schema::Family;
 pub(super) enum Waiting {
     Ordered(BTreeMap<Key, Value>),
     /// For a column family that needs no predecessor lookups, and where most lookups miss.
-    Scattered(HashMap<Key, Value>),
+    Hashed(HashMap<Key, Value>),
 }
 
 impl Waiting {
-    pub(super) fn of(family: Family) -> Self {
+    pub(super) fn for_family(family: Family) -> Self {
         match family {
-            Family::State => Self::Scattered(HashMap::new()),
+            Family::State => Self::Hashed(HashMap::new()),
             _ => Self::Ordered(BTreeMap::new()),
         }
     }
@@ -27,7 +27,7 @@ impl Waiting {
     pub(super) fn get(&self, key: &[u8]) -> Option<&Value> {
         match self {
             Self::Ordered(records) => records.get(key),
-            Self::Scattered(records) => records.get(key),
+            Self::Hashed(records) => records.get(key),
         }
     }
 
@@ -35,19 +35,19 @@ impl Waiting {
     pub(super) fn insert(&mut self, key: &[u8], value: Value) -> Option<Value> {
         match self {
             Self::Ordered(records) => records.insert(key.into(), value),
-            Self::Scattered(records) => records.insert(key.into(), value),
+            Self::Hashed(records) => records.insert(key.into(), value),
         }
     }
 
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<Value> {
         match self {
             Self::Ordered(records) => records.remove(key),
-            Self::Scattered(records) => records.remove(key),
+            Self::Hashed(records) => records.remove(key),
         }
     }
 
     /// Removes and returns the records with keys in `from..to`.
-    pub(super) fn take(&mut self, from: &[u8], to: &[u8]) -> Vec<(Key, Value)> {
+    pub(super) fn take_range(&mut self, from: &[u8], to: &[u8]) -> Vec<(Key, Value)> {
         match self {
             Self::Ordered(records) => {
                 let mut taken = records.split_off::<[u8]>(from);
@@ -55,7 +55,7 @@ impl Waiting {
                 records.append(&mut after);
                 taken.into_iter().collect()
             }
-            Self::Scattered(records) => {
+            Self::Hashed(records) => {
                 let is_in = |key: &Key, _: &mut Value| (from..to).contains(&key.borrow());
                 records.extract_if(is_in).collect()
             }
@@ -63,7 +63,7 @@ impl Waiting {
     }
 
     /// The last live record below `key`. Always `None` for a hash map.
-    pub(super) fn below(&self, key: &[u8]) -> Option<(&[u8], &[u8])> {
+    pub(super) fn predecessor(&self, key: &[u8]) -> Option<(&[u8], &[u8])> {
         let Self::Ordered(records) = self else { return None };
         let mut below = records.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(key))).rev();
         below.find_map(|(key, value)| Some((key.borrow(), value.as_deref()?)))
@@ -73,7 +73,7 @@ impl Waiting {
     pub(super) fn sorted(&self) -> Box<dyn Iterator<Item = (&[u8], &Value)> + '_> {
         match self {
             Self::Ordered(records) => Box::new(records.iter().map(|(key, value)| (key.borrow(), value))),
-            Self::Scattered(records) => {
+            Self::Hashed(records) => {
                 let mut sorted: Vec<(&[u8], &Value)> =
                     records.iter().map(|(key, value)| (key.borrow(), value)).collect();
                 sorted.sort_unstable_by_key(|(key, _)| *key);

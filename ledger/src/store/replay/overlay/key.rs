@@ -7,19 +7,19 @@ use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 
 /// The longest inline key, in bytes. With this limit the enum takes 48 bytes.
-const SHORT: usize = 46;
+const MAX_INLINE_BYTES: usize = 46;
 
 /// The key of a record.
 #[derive(Clone, Debug)]
 pub(super) enum Key {
     /// The length and the buffer of an inline key.
-    Short(u8, [u8; SHORT]),
+    Short(u8, [u8; MAX_INLINE_BYTES]),
     Long(Box<[u8]>),
 }
 
 impl From<&[u8]> for Key {
     fn from(bytes: &[u8]) -> Self {
-        let mut short = [0; SHORT];
+        let mut short = [0; MAX_INLINE_BYTES];
         match (short.get_mut(..bytes.len()), u8::try_from(bytes.len())) {
             (Some(room), Ok(length)) => {
                 room.copy_from_slice(bytes);
@@ -69,14 +69,14 @@ impl Hash for Key {
 mod tests {
     use std::borrow::Borrow;
 
-    use super::{Key, SHORT};
+    use super::{Key, MAX_INLINE_BYTES};
 
     #[test]
     fn keys_of_every_length_sort_as_their_bytes() {
-        let mut keys: Vec<Vec<u8>> = (0..SHORT + 4)
+        let mut keys: Vec<Vec<u8>> = (0..MAX_INLINE_BYTES + 4)
             .flat_map(|length| [vec![1; length], vec![2; length]])
             .collect();
-        keys.push([vec![1; SHORT], vec![0]].concat());
+        keys.push([vec![1; MAX_INLINE_BYTES], vec![0]].concat());
         let mut sorted: Vec<Key> = keys.iter().map(|key| Key::from(key.as_slice())).collect();
         sorted.sort();
         keys.sort();

@@ -28,14 +28,14 @@ fn what_was_put_is_known_wherever_it_lies() {
         };
         if step % 700 == 0 {
             near.put(Family::Meta, [(meta::LATTICE, Some(b"after all others"))]);
-            near.settle(&database).unwrap();
+            near.flush(&database).unwrap();
         }
         if step % 130 != 0 && step % 700 != 0 {
             continue;
         }
         let known = Known {
             database: &database,
-            near: Some(&near),
+            overlay: Some(&near),
             readers: &Readers::default(),
         };
         let keys: Vec<[u8; 4]> = (0..60_u32).map(u32::to_be_bytes).collect();

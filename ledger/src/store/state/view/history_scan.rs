@@ -16,7 +16,7 @@ use crate::limits::MAX_KEY_BYTES;
 use crate::operation::{Namespace, Version};
 use crate::range::{Interval, KeyRange};
 use crate::state::{Entry, StateKey, namespace_prefix};
-use crate::store::db::failed;
+use crate::store::db::read_error;
 use crate::store::schema::{Family, HistoryRecord};
 use crate::store::{Gap, Store, StoreError, decoded, schema};
 
@@ -292,7 +292,9 @@ impl<'v> HistoryKeys<'v> {
 
     fn current(&self) -> Result<Option<(StateKey, Version, HistoryRecord)>, StoreError> {
         let Some((bytes, value)) = self.records.item() else {
-            self.records.status().map_err(|error| failed(Family::History, error))?;
+            self.records
+                .status()
+                .map_err(|error| read_error(Family::History, error))?;
             return Ok(None);
         };
         let (key, version) = decoded(Family::History, bytes, schema::decode_history_key(bytes))?;

@@ -6,7 +6,7 @@ use super::{Page, ReadView};
 use crate::operation::Namespace;
 use crate::range::KeyRange;
 use crate::state::{Entry, namespace_prefix};
-use crate::store::db::failed;
+use crate::store::db::read_error;
 use crate::store::schema::Family;
 use crate::store::{StoreError, decoded, schema};
 
@@ -81,7 +81,9 @@ impl<'v> StateKeys<'v> {
 
     /// The next key.
     pub(super) fn peek(&self) -> Result<Option<&[u8]>, StoreError> {
-        self.records.status().map_err(|error| failed(Family::State, error))?;
+        self.records
+            .status()
+            .map_err(|error| read_error(Family::State, error))?;
         Ok(self.records.key().and_then(|key| key.get(self.namespace_length..)))
     }
 

@@ -14,7 +14,7 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_build_info",
         "Always 1; the label gives the program's version.",
-        |_| vec![by([env!("CARGO_PKG_VERSION")], Value::Whole(1))],
+        |_| vec![with_labels([env!("CARGO_PKG_VERSION")], Value::Integer(1))],
     )
     .labelled(&["version"]),
     gauge(
@@ -23,7 +23,7 @@ pub const CATALOGUE: &[Metric] = &[
         |reading| {
             let nodes = reading.node.iter().map(|node| &node.status);
             let labels = nodes.map(|status| [status.name.clone(), status.slot.to_string(), status.network.to_string()]);
-            labels.map(|labels| by(labels, Value::Whole(1))).collect()
+            labels.map(|labels| with_labels(labels, Value::Integer(1))).collect()
         },
     )
     .labelled(&["node", "slot", "network"]),
@@ -32,34 +32,34 @@ pub const CATALOGUE: &[Metric] = &[
         "1 if the node is ready, as reported by /readyz; otherwise 0, and the label names the failing check.",
         |reading| {
             let ready = flag(reading.failing.is_none());
-            vec![by([reading.failing.unwrap_or_default()], ready)]
+            vec![with_labels([reading.failing.unwrap_or_default()], ready)]
         },
     )
     .labelled(&["failing"]),
     gauge(
         "quipu_tip_height",
         "Height of the node's last block, committed or not.",
-        |reading| status(reading, |status| Value::Whole(status.tip.height.get())),
+        |reading| status(reading, |status| Value::Integer(status.tip.height.get())),
     ),
     gauge(
         "quipu_committed_height",
         "Height of the last block that the node knows to be committed.",
-        |reading| status(reading, |status| Value::Whole(status.commit.get())),
+        |reading| status(reading, |status| Value::Integer(status.commit.get())),
     ),
     gauge(
         "quipu_executed_height",
         "Height of the last block that the node has executed.",
-        |reading| status(reading, |status| Value::Whole(status.executed.height.get())),
+        |reading| status(reading, |status| Value::Integer(status.executed.height.get())),
     ),
     gauge(
         "quipu_certified_height",
         "Height of the last block for which the node has a certificate.",
-        |reading| status(reading, |status| Value::Whole(status.certified.get())),
+        |reading| status(reading, |status| Value::Integer(status.certified.get())),
     ),
     gauge(
         "quipu_executed_time_seconds",
         "Timestamp of the last executed block, in seconds since 1970; it does not advance without writes.",
-        |reading| node(reading, |node| thousandths(node.executed_time)),
+        |reading| node(reading, |node| millis_as_seconds(node.executed_time)),
     ),
     counter(
         "quipu_transactions_total",
@@ -67,14 +67,15 @@ pub const CATALOGUE: &[Metric] = &[
         |reading| {
             let (applied, failed) = reading.node.as_ref().map_or((0, 0), |node| node.results);
             let all = [("applied", applied), ("failed", failed)];
-            all.map(|(result, count)| by([result], Value::Whole(count))).into()
+            all.map(|(result, count)| with_labels([result], Value::Integer(count)))
+                .into()
         },
     )
     .labelled(&["result"]),
     gauge(
         "quipu_term",
         "Current consensus term; it increases with every election.",
-        |reading| status(reading, |status| Value::Whole(status.term.get())),
+        |reading| status(reading, |status| Value::Integer(status.term.get())),
     ),
     gauge("quipu_is_leader", "1 if this node is the leader.", |reading| {
         status(reading, |status| flag(status.leader == Some(status.slot)))
@@ -85,15 +86,15 @@ pub const CATALOGUE: &[Metric] = &[
     counter(
         "quipu_leader_changes_total",
         "Leader changes seen by this node, including changes to having no leader.",
-        |reading| node(reading, |node| Value::Whole(node.leader_changes)),
+        |reading| node(reading, |node| Value::Integer(node.leader_changes)),
     ),
     gauge(
         "quipu_queue_transactions",
         "Waiting transactions, by queue: door (the ingress queue), replica (awaiting a block or their result).",
         |reading| {
             let queues = reading.node.iter().flat_map(|node| {
-                let replica = by(["replica"], Value::Whole(node.status.waiting));
-                [by(["door"], whole(node.door.items)), replica]
+                let replica = with_labels(["replica"], Value::Integer(node.status.waiting));
+                [with_labels(["door"], integer(node.ingress.items)), replica]
             });
             queues.collect()
         },
@@ -102,44 +103,44 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_queue_bytes",
         "Total size of the transactions awaiting admission, in bytes.",
-        |reading| node(reading, |node| whole(node.door.bytes)),
+        |reading| node(reading, |node| integer(node.ingress.bytes)),
     ),
     histogram(
         "quipu_stage_wait_seconds",
         "Time that transactions wait before each pipeline stage.",
-        |reading| stages(reading, |stage| Value::Times(stage.queue.clone())),
+        |reading| stages(reading, |stage| Value::Histogram(stage.queue.clone())),
     )
     .labelled(&["stage"]),
     histogram(
         "quipu_stage_seconds",
         "Processing time of each pipeline stage, observed once per transaction; for stage log, a synced write.",
-        |reading| stages(reading, |stage| Value::Times(stage.service.clone())),
+        |reading| stages(reading, |stage| Value::Histogram(stage.service.clone())),
     )
     .labelled(&["stage"]),
     counter(
         "quipu_stage_batches_total",
         "Batches processed by each pipeline stage; for stage log, synced writes.",
-        |reading| stages(reading, |stage| Value::Whole(stage.batches)),
+        |reading| stages(reading, |stage| Value::Integer(stage.batches)),
     )
     .labelled(&["stage"]),
     counter(
         "quipu_stage_busy_seconds_total",
         "Total time that each pipeline stage has spent processing.",
-        |reading| stages(reading, |stage| Value::Real(seconds(stage.busy_nanos))),
+        |reading| stages(reading, |stage| Value::Float(seconds(stage.busy_nanos))),
     )
     .labelled(&["stage"]),
     counter(
         "quipu_signatures_total",
         "Transaction signatures verified by the node.",
-        |reading| node(reading, |node| Value::Whole(node.signatures.0)),
+        |reading| node(reading, |node| Value::Integer(node.signatures.0)),
     ),
     counter(
         "quipu_signature_seconds_total",
         "Total time spent verifying transaction signatures.",
-        |reading| node(reading, |node| Value::Real(node.signatures.1.as_secs_f64())),
+        |reading| node(reading, |node| Value::Float(node.signatures.1.as_secs_f64())),
     ),
     gauge("quipu_client_connections", "Open client QUIC connections.", |reading| {
-        node(reading, |node| whole(node.clients))
+        node(reading, |node| integer(node.clients))
     }),
     gauge(
         "quipu_peer_connected",
@@ -147,7 +148,7 @@ pub const CATALOGUE: &[Metric] = &[
         |reading| {
             let peers = reading.node.iter().flat_map(|node| &node.peers);
             peers
-                .map(|(name, session)| by([name], flag(session.is_some())))
+                .map(|(name, session)| with_labels([name], flag(session.is_some())))
                 .collect()
         },
     )
@@ -155,37 +156,37 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_peer_round_trip_seconds",
         "Round-trip time to the peer.",
-        |reading| peers(reading, |session| Value::Real(session.round_trip.as_secs_f64())),
+        |reading| peers(reading, |session| Value::Float(session.round_trip.as_secs_f64())),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_sent_packets_total",
         "QUIC packets sent to the peer in the current session.",
-        |reading| peers(reading, |session| Value::Whole(session.sent_packets)),
+        |reading| peers(reading, |session| Value::Integer(session.sent_packets)),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_lost_packets_total",
         "QUIC packets sent to the peer and lost in the current session.",
-        |reading| peers(reading, |session| Value::Whole(session.lost_packets)),
+        |reading| peers(reading, |session| Value::Integer(session.lost_packets)),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_sent_bytes_total",
         "Bytes sent to the peer in the current session.",
-        |reading| peers(reading, |session| Value::Whole(session.sent_bytes)),
+        |reading| peers(reading, |session| Value::Integer(session.sent_bytes)),
     )
     .labelled(&["peer"]),
     counter(
         "quipu_peer_received_bytes_total",
         "Bytes received from the peer in the current session.",
-        |reading| peers(reading, |session| Value::Whole(session.received_bytes)),
+        |reading| peers(reading, |session| Value::Integer(session.received_bytes)),
     )
     .labelled(&["peer"]),
     gauge(
         "quipu_peer_queue_bytes",
         "Bytes queued for sending to the peer.",
-        |reading| peers(reading, |session| Value::Whole(session.waiting_bytes)),
+        |reading| peers(reading, |session| Value::Integer(session.waiting_bytes)),
     )
     .labelled(&["peer"]),
     gauge(
@@ -197,14 +198,16 @@ pub const CATALOGUE: &[Metric] = &[
                 disk.into_iter()
                     .chain([("buffers", load.buffers), ("cache", load.cache)])
             });
-            sizes.map(|(place, bytes)| by([place], Value::Whole(bytes))).collect()
+            sizes
+                .map(|(place, bytes)| with_labels([place], Value::Integer(bytes)))
+                .collect()
         },
     )
     .labelled(&["in"]),
     gauge(
         "quipu_store_unmerged_bytes",
         "Bytes pending RocksDB compaction; if this keeps growing, RocksDB slows down writes.",
-        |reading| store(reading, |load| Value::Whole(load.unmerged)),
+        |reading| store(reading, |load| Value::Integer(load.unmerged)),
     ),
     gauge(
         "quipu_store_stalled",
@@ -214,37 +217,37 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_store_errors",
         "RocksDB background errors since the node started.",
-        |reading| store(reading, |load| Value::Whole(load.errors)),
+        |reading| store(reading, |load| Value::Integer(load.errors)),
     ),
     gauge(
         "quipu_disk_free_bytes",
         "Free space on the store's disk, in bytes.",
-        |reading| status(reading, |status| Value::Whole(status.disk.free)),
+        |reading| status(reading, |status| Value::Integer(status.disk.free)),
     ),
     gauge(
         "quipu_disk_floor_bytes",
         "Minimum free disk space, in bytes; below it, the node accepts no blocks and does not act as leader.",
-        |reading| status(reading, |status| Value::Whole(status.disk.floor)),
+        |reading| status(reading, |status| Value::Integer(status.disk.floor)),
     ),
     counter(
         "quipu_blocks_damaged_total",
         "Stored blocks found to be corrupt.",
-        |reading| status(reading, |status| Value::Whole(status.disk.damaged)),
+        |reading| status(reading, |status| Value::Integer(status.disk.damaged)),
     ),
     counter(
         "quipu_blocks_repaired_total",
         "Corrupt blocks that were repaired.",
-        |reading| status(reading, |status| Value::Whole(status.disk.repaired)),
+        |reading| status(reading, |status| Value::Integer(status.disk.repaired)),
     ),
     counter(
         "quipu_blocks_scrubbed_total",
         "Stored blocks read by the scrubber to detect corruption.",
-        |reading| status(reading, |status| Value::Whole(status.disk.scrubbed)),
+        |reading| status(reading, |status| Value::Integer(status.disk.scrubbed)),
     ),
     gauge(
         "quipu_clock_ahead_seconds",
         "Offset of this node's clock from the median of the voters' clocks; positive if ahead, negative if behind.",
-        |reading| status(reading, |status| ahead(status.clock.ahead_ms)),
+        |reading| status(reading, |status| signed_millis_as_seconds(status.clock.ahead_ms)),
     ),
     gauge(
         "quipu_clock_wrong",
@@ -254,12 +257,12 @@ pub const CATALOGUE: &[Metric] = &[
     gauge(
         "quipu_chain_time_ahead_seconds",
         "How far the time of the last executed block is ahead of the clock; 0 if it is not ahead.",
-        |reading| node(reading, |node| thousandths(node.chain_ahead_ms)),
+        |reading| node(reading, |node| millis_as_seconds(node.chain_ahead_ms)),
     ),
     gauge(
         "quipu_accused_nodes",
         "Cases of node misbehaviour for which this node holds evidence that others can verify.",
-        |reading| status(reading, |status| whole(status.accused.len())),
+        |reading| status(reading, |status| integer(status.accused.len())),
     ),
     gauge(
         "quipu_arrival_left",
@@ -267,7 +270,8 @@ pub const CATALOGUE: &[Metric] = &[
         |reading| {
             let arriving = reading.node.iter().filter_map(|node| node.status.arriving);
             let left = arriving.map(|arriving| (arriving.step.name(), arriving.total.saturating_sub(arriving.done)));
-            left.map(|(step, left)| by([step], Value::Whole(left))).collect()
+            left.map(|(step, left)| with_labels([step], Value::Integer(left)))
+                .collect()
         },
     )
     .labelled(&["step"]),
@@ -276,34 +280,36 @@ pub const CATALOGUE: &[Metric] = &[
         "CPU time of the process: in user mode (program) and in kernel mode (system).",
         |reading| {
             let times = [("program", reading.usage.user_ms), ("system", reading.usage.system_ms)];
-            times.map(|(place, ms)| by([place], thousandths(ms))).into()
+            times
+                .map(|(place, ms)| with_labels([place], millis_as_seconds(ms)))
+                .into()
         },
     )
     .labelled(&["in"]),
     gauge(
         "quipu_process_resident_bytes",
         "Resident memory of the process, in bytes.",
-        |reading| vec![alone(Value::Whole(reading.usage.resident))],
+        |reading| vec![unlabelled(Value::Integer(reading.usage.resident))],
     ),
     counter(
         "quipu_process_written_bytes_total",
         "Bytes that the process has caused to be written to a disk.",
-        |reading| vec![alone(Value::Whole(reading.usage.written))],
+        |reading| vec![unlabelled(Value::Integer(reading.usage.written))],
     ),
     gauge(
         "quipu_process_open_files",
         "Files and sockets that the process has open.",
-        |reading| vec![alone(Value::Whole(reading.files.0))],
+        |reading| vec![unlabelled(Value::Integer(reading.files.0))],
     ),
     gauge(
         "quipu_process_max_files",
         "Limit on open file descriptors.",
-        |reading| vec![alone(Value::Whole(reading.files.1))],
+        |reading| vec![unlabelled(Value::Integer(reading.files.1))],
     ),
     counter(
         "quipu_log_lines_dropped_total",
         "Log lines that were dropped because standard error was closed, full or too slow.",
-        |_| vec![alone(Value::Whole(crate::telemetry::logging::dropped_lines()))],
+        |_| vec![unlabelled(Value::Integer(crate::telemetry::logging::dropped_lines()))],
     ),
 ];
 
@@ -340,37 +346,37 @@ impl Metric {
 }
 
 /// A sample without labels.
-fn alone(value: Value) -> Sample {
+fn unlabelled(value: Value) -> Sample {
     let labels = Vec::new();
     Sample { labels, value }
 }
 
 /// A sample with the given label values.
-fn by<const N: usize>(labels: [impl ToString; N], value: Value) -> Sample {
+fn with_labels<const N: usize>(labels: [impl ToString; N], value: Value) -> Sample {
     let labels = labels.map(|label| label.to_string()).into();
     Sample { labels, value }
 }
 
 fn flag(is: bool) -> Value {
-    Value::Whole(u64::from(is))
+    Value::Integer(u64::from(is))
 }
 
-fn whole(count: usize) -> Value {
-    Value::Whole(u64::try_from(count).unwrap_or(u64::MAX))
-}
-
-#[expect(clippy::cast_precision_loss, reason = "a measurement")]
-fn thousandths(ms: u64) -> Value {
-    Value::Real(ms as f64 / 1e3)
+fn integer(count: usize) -> Value {
+    Value::Integer(u64::try_from(count).unwrap_or(u64::MAX))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a measurement")]
-fn ahead(ms: i64) -> Value {
-    Value::Real(ms as f64 / 1e3)
+fn millis_as_seconds(ms: u64) -> Value {
+    Value::Float(ms as f64 / 1e3)
+}
+
+#[expect(clippy::cast_precision_loss, reason = "a measurement")]
+fn signed_millis_as_seconds(ms: i64) -> Value {
+    Value::Float(ms as f64 / 1e3)
 }
 
 fn node(reading: &Reading, read: impl Fn(&Node) -> Value) -> Vec<Sample> {
-    reading.node.iter().map(|node| alone(read(node))).collect()
+    reading.node.iter().map(|node| unlabelled(read(node))).collect()
 }
 
 fn status(reading: &Reading, read: impl Fn(&NodeStatus) -> Value) -> Vec<Sample> {
@@ -379,17 +385,19 @@ fn status(reading: &Reading, read: impl Fn(&NodeStatus) -> Value) -> Vec<Sample>
 
 fn store(reading: &Reading, read: impl Fn(Load) -> Value) -> Vec<Sample> {
     let loads = reading.node.iter().filter_map(|node| node.store);
-    loads.map(|load| alone(read(load))).collect()
+    loads.map(|load| unlabelled(read(load))).collect()
 }
 
 fn stages(reading: &Reading, read: impl Fn(&StageRead) -> Value) -> Vec<Sample> {
     let stages = reading.node.iter().flat_map(|node| &node.stages);
-    stages.map(|stage| by([&stage.name], read(stage))).collect()
+    stages.map(|stage| with_labels([&stage.name], read(stage))).collect()
 }
 
 /// One sample for each connected peer.
 fn peers(reading: &Reading, read: impl Fn(&SessionLoad) -> Value) -> Vec<Sample> {
     let peers = reading.node.iter().flat_map(|node| &node.peers);
     let connected = peers.filter_map(|(name, session)| Some((name, session.as_ref()?)));
-    connected.map(|(name, session)| by([name], read(session))).collect()
+    connected
+        .map(|(name, session)| with_labels([name], read(session)))
+        .collect()
 }

@@ -38,7 +38,7 @@ pub(super) struct Node {
     pub(super) stages: Vec<StageRead>,
     /// The number of verified signatures, and the time spent verifying them.
     pub(super) signatures: (u64, Duration),
-    pub(super) door: Room,
+    pub(super) ingress: Room,
     pub(super) clients: usize,
     /// The other nodes by name, with session statistics for those that are connected.
     pub(super) peers: BTreeMap<String, Option<SessionLoad>>,
@@ -50,7 +50,7 @@ impl Reading {
     pub(super) fn now(health: &Health, ready: &Result<(), Failing>) -> Self {
         Self {
             usage: Usage::now(),
-            files: files(),
+            files: open_files(),
             failing: ready.as_ref().err().map(|failing| failing.part),
             node: health.running().map(|running| {
                 let status = running.status.get();
@@ -65,10 +65,10 @@ impl Reading {
                     leader_changes: running.status.leader_changes(),
                     stages: running.stages.read().as_slice().to_vec(),
                     signatures: running.verified.spent(),
-                    door: running.door.now(),
+                    ingress: running.door.now(),
                     clients: running.clients.now(),
                     peers: others.map(|node| (node.name.clone(), session(node.slot))).collect(),
-                    store: running.store.load_now().ok(),
+                    store: running.store.stats().ok(),
                     status,
                 }
             }),
@@ -77,7 +77,7 @@ impl Reading {
 }
 
 /// The number of open files and the soft limit. Each is 0 if it cannot be read.
-fn files() -> (u64, u64) {
+fn open_files() -> (u64, u64) {
     let open = fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let (soft, _) = rlimit::Resource::NOFILE.get().unwrap_or_default();
     (u64::try_from(open).unwrap_or(u64::MAX), soft)

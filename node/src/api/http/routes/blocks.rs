@@ -19,7 +19,7 @@ use crate::api::http::rate_limit::Room;
 use crate::api::http::{Api, certificate, hash_index};
 
 /// A page ends once its blocks total this many bytes.
-const PAGE_BYTES: usize = 8 * 1024 * 1024;
+const MAX_PAGE_BLOCK_BYTES: usize = 8 * 1024 * 1024;
 
 /// A page of blocks.
 #[derive(Debug, Serialize, ToSchema)]
@@ -70,13 +70,13 @@ pub(in crate::api::http) async fn list(
     room: Room,
     mut asked: Asked,
 ) -> Result<Response, Problem> {
-    let (before, limit) = (asked.parameter::<Height>("before")?, asked.limit()?);
-    asked.end()?;
-    let mut newest = api.executed();
+    let (before, limit) = (asked.take_parsed::<Height>("before")?, asked.take_limit()?);
+    asked.reject_unknown()?;
+    let mut newest = api.executed_height();
     if before > Some(newest.next()) {
         // The previous page may come from a node that is ahead. Catch up first, or the blocks between would be skipped.
-        api.service.confirm(Consistency::Linearizable).await?;
-        newest = api.service.look(|| Ok(api.service.store.view()?.height()))?;
+        api.service.confirm_read(Consistency::Linearizable).await?;
+        newest = api.service.read_store(|| Ok(api.service.store.view()?.height()))?;
     }
     let first = match before {
         Some(before) => before.previous().map(|below| below.min(newest)),
@@ -84,10 +84,10 @@ pub(in crate::api::http) async fn list(
     };
     let (mut blocks, mut bytes, mut next) = (Vec::new(), 0_usize, first);
     while let Some(height) = next {
-        if blocks.len() >= usize::try_from(limit).unwrap_or(usize::MAX) || bytes >= PAGE_BYTES {
+        if blocks.len() >= usize::try_from(limit).unwrap_or(usize::MAX) || bytes >= MAX_PAGE_BLOCK_BYTES {
             break;
         }
-        let seen = match api.chain.block(height) {
+        let seen = match api.blocks.block(height) {
             Ok(Some(seen)) => seen,
             // Fail only for an empty page. Otherwise the request for the next page gets the error.
             Err(problem) if blocks.is_empty() => return Err(problem),
@@ -121,14 +121,14 @@ pub(in crate::api::http) async fn list(
     ),
 )]
 pub(in crate::api::http) async fn get(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
-    asked.end()?;
-    let newest = api.executed();
-    let height = match asked.name(2, "block")? {
+    asked.reject_unknown()?;
+    let newest = api.executed_height();
+    let height = match asked.segment(2, "block")? {
         b"latest" => newest,
-        hash if hash.len() == 64 => api.height_of(asked.named(2, "hash")?, newest).await?,
-        _ => asked.named(2, "height, hash or latest")?,
+        hash if hash.len() == 64 => api.height_of(asked.parse_segment(2, "hash")?, newest).await?,
+        _ => asked.parse_segment(2, "height, hash or latest")?,
     };
-    let seen = api.chain.block(height)?.ok_or_else(|| {
+    let seen = api.blocks.block(height)?.ok_or_else(|| {
         let text = format!("this node has not executed block {height} yet; its last executed block is {newest}");
         Problem::new(NOT_FOUND, text)
     })?;
@@ -149,7 +149,7 @@ pub(in crate::api::http) async fn get(State(api): State<Api>, room: Room, asked:
 
 impl Api {
     /// The height of the last block that this node has executed.
-    pub(in crate::api::http) fn executed(&self) -> Height {
+    pub(in crate::api::http) fn executed_height(&self) -> Height {
         *self.service.status.watch_executed().borrow()
     }
 
@@ -158,7 +158,7 @@ impl Api {
         found.ok_or_else(|| {
             let text = format!(
                 "no block with the hash {hash} is among the newest {}",
-                hash_index::REMEMBERED
+                hash_index::INDEXED_BLOCKS
             );
             Problem::new(NOT_FOUND, text)
         })

@@ -26,20 +26,20 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use crate::api::http::Api;
 use crate::api::http::block_cache::Seen;
 use crate::api::http::credentials::Grant;
-use crate::api::http::json::{Number, read_place};
+use crate::api::http::json::{Number, parse_version};
 use crate::api::http::params::{Asked, namespace};
 use crate::api::http::problem::{NOT_FOUND, Problem};
-use crate::api::http::rate_limit::{SMALL, Visitor};
+use crate::api::http::rate_limit::{SMALL_BODY_BYTES, Visitor};
 use crate::api::http::subscriptions::{Filter, Subscription};
 
 /// Interval of the heartbeat on a quiet stream. It is well below the read timeouts of proxies (nginx: 60 s).
-const BEAT: Duration = Duration::from_secs(15);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 /// Target size of a chunk of events, in bytes. The last event of a chunk may exceed it.
-const PIECE: usize = SMALL / 2;
+const CHUNK_BYTES: usize = SMALL_BODY_BYTES / 2;
 /// Number of blocks scanned without a match before the subscriber is sent its position.
-const SEARCHED: u32 = 1000;
+const MAX_BLOCKS_PER_SCAN: u32 = 1000;
 /// Subscribers that lag by more than this many blocks read one at a time.
-const FAR: u64 = 16;
+const CATCH_UP_THRESHOLD: u64 = 16;
 
 /// The event types that a subscriber wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,24 +82,27 @@ pub(in crate::api::http) async fn follow(
     mut asked: Asked,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let from = asked.parameter::<Height>("from")?.map(Cursor::from);
-    let member = asked.bytes("member")?;
+    let from = asked.take_parsed::<Height>("from")?.map(Cursor::from);
+    let member = asked.take_bytes("member")?;
     let filter = Filter {
-        member: member.map(|member| api.member(&member)).transpose()?,
-        namespace: asked.bytes("namespace")?.map(|name| namespace(&name)).transpose()?,
+        member: member.map(|member| api.resolve_member(&member)).transpose()?,
+        namespace: asked
+            .take_bytes("namespace")?
+            .map(|name| namespace(&name))
+            .transpose()?,
     };
     let words = [("blocks", Kinds::Blocks), ("transactions", Kinds::Transactions)];
-    let kinds = asked.choice("only", &words)?.unwrap_or(Kinds::Both);
-    asked.end()?;
+    let kinds = asked.take_choice("only", &words)?.unwrap_or(Kinds::Both);
+    asked.reject_unknown()?;
     let last = headers.get("last-event-id").filter(|last| !last.is_empty());
     let last = last.map(|last| Cursor::after(last.as_bytes())).transpose()?;
-    let (subscription, told_from) = api.feed.enter(&filter);
+    let (subscription, told_from) = api.subscriptions.subscribe(&filter);
     let cursor = last.or(from).unwrap_or_else(|| told_from.into());
     if cursor.height < told_from {
         // Fail now if the block is missing, while the response can still have an error status.
-        api.chain.block(cursor.height)?;
+        api.blocks.block(cursor.height)?;
     }
-    let mut beat = interval(BEAT);
+    let mut beat = interval(HEARTBEAT_INTERVAL);
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let follower = Follower {
         api,
@@ -107,9 +110,9 @@ pub(in crate::api::http) async fn follow(
         filter,
         kinds,
         cursor,
-        known: told_from,
+        scan_end: told_from,
         subscription,
-        beat,
+        heartbeat: beat,
     };
     let events = futures_util::stream::unfold(follower, |mut follower| async move {
         let piece = follower.next().await?;
@@ -142,9 +145,9 @@ struct Follower {
     kinds: Kinds,
     cursor: Cursor,
     /// Blocks below this height must be scanned. The subscription announces matching blocks from this height on.
-    known: Height,
+    scan_end: Height,
     subscription: Subscription,
-    beat: Interval,
+    heartbeat: Interval,
 }
 
 impl From<Height> for Cursor {
@@ -164,7 +167,7 @@ impl Cursor {
         if let Some(height) = height {
             return Ok(height.next().into());
         }
-        let place = read_place(id).ok_or_else(|| Problem::invalid("'Last-Event-ID' is not a valid event id"))?;
+        let place = parse_version(id).ok_or_else(|| Problem::invalid("'Last-Event-ID' is not a valid event id"))?;
         Ok(Self {
             height: place.height,
             position: usize::try_from(place.position).unwrap_or(usize::MAX).saturating_add(1),
@@ -173,37 +176,37 @@ impl Cursor {
     }
 
     /// Builds the next chunk of events from a block, and advances to the next block when this one is complete.
-    fn take(&mut self, seen: &Seen, (filter, kinds): (&Filter, Kinds), certified: bool) -> Vec<u8> {
+    fn next_chunk(&mut self, seen: &Seen, (filter, kinds): (&Filter, Kinds), certified: bool) -> Vec<u8> {
         let mut piece = Vec::new();
         let height = self.height;
         for (position, transaction) in seen.block.transactions().iter().enumerate().skip(self.position) {
-            if !filter.fits(transaction) {
+            if !filter.matches(transaction) {
                 continue;
             }
             self.begun = true;
             if kinds == Kinds::Blocks {
                 break;
             }
-            write(
+            write_event(
                 &mut piece,
                 "transaction",
                 &format!("{height}.{position}"),
-                seen.told(position, certified),
+                seen.event_json(position, certified),
             );
-            if piece.len() >= PIECE {
+            if piece.len() >= CHUNK_BYTES {
                 self.position = position.saturating_add(1);
                 return piece;
             }
         }
-        if kinds != Kinds::Transactions && (self.begun || filter.is_all()) {
-            write(&mut piece, "block", &height.to_string(), &json(&seen.summary()));
+        if kinds != Kinds::Transactions && (self.begun || filter.matches_all()) {
+            write_event(&mut piece, "block", &height.to_string(), &json(&seen.summary()));
         }
         *self = height.next().into();
         piece
     }
 }
 
-fn write(piece: &mut Vec<u8>, event: &str, id: &str, data: &[u8]) {
+fn write_event(piece: &mut Vec<u8>, event: &str, id: &str, data: &[u8]) {
     // Compact JSON contains no raw line breaks, so it fits on one `data` line.
     piece.extend_from_slice(format!("event: {event}\nid: {id}\ndata: ").as_bytes());
     piece.extend_from_slice(data);
@@ -218,8 +221,8 @@ impl Follower {
     /// Returns the next chunk to send, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
-            if self.cursor.height < self.known {
-                match self.look().await {
+            if self.cursor.height < self.scan_end {
+                match self.scan_blocks().await {
                     ControlFlow::Continue(()) => {}
                     ControlFlow::Break(piece) => return piece,
                 }
@@ -230,65 +233,75 @@ impl Follower {
                         if height > self.cursor.height {
                             self.cursor = height.into();
                         }
-                        self.known = height.next();
+                        self.scan_end = height.next();
                     }
                     Ok(_) => {}
-                    Err(RecvError::Lagged(_)) => self.known = self.api.feed.next(),
+                    Err(RecvError::Lagged(_)) => self.scan_end = self.api.subscriptions.next_height(),
                     Err(RecvError::Closed) => return None,
                 },
-                _ = self.beat.tick() => return Some(self.beat()),
+                _ = self.heartbeat.tick() => return Some(self.heartbeat()),
             }
         }
     }
 
     /// Scans the blocks below `known` until there is something to send or the cursor has caught up.
-    async fn look(&mut self) -> ControlFlow<Option<Bytes>> {
+    async fn scan_blocks(&mut self) -> ControlFlow<Option<Bytes>> {
         let api = Arc::clone(&self.api.0);
-        let far = self.known.since(self.cursor.height) > FAR;
-        let _turn = if far { api.searches.acquire().await.ok() } else { None };
-        for searched in 0..SEARCHED {
-            if self.cursor.height >= self.known {
+        let far = self.scan_end.since(self.cursor.height) > CATCH_UP_THRESHOLD;
+        let _turn = if far {
+            api.scan_permit.acquire().await.ok()
+        } else {
+            None
+        };
+        for searched in 0..MAX_BLOCKS_PER_SCAN {
+            if self.cursor.height >= self.scan_end {
                 return ControlFlow::Continue(());
             }
-            let Ok(Some(seen)) = api.chain.block(self.cursor.height) else {
+            let Ok(Some(seen)) = api.blocks.block(self.cursor.height) else {
                 // The block is unreadable or pruned. End the stream: the subscriber gets the error when it reconnects.
                 // The id of the last skipped block makes it resume here, not earlier.
-                return ControlFlow::Break(self.cursor.height.previous().filter(|_| searched > 0).map(id_alone));
+                return ControlFlow::Break(
+                    self.cursor
+                        .height
+                        .previous()
+                        .filter(|_| searched > 0)
+                        .map(id_only_event),
+                );
             };
-            let certified = api.chain.is_certified(seen.height()) == Ok(true);
-            let piece = self.cursor.take(&seen, (&self.filter, self.kinds), certified);
+            let certified = api.blocks.is_certified(seen.height()) == Ok(true);
+            let piece = self.cursor.next_chunk(&seen, (&self.filter, self.kinds), certified);
             if !piece.is_empty() {
                 // If the memory quota is exhausted, the stream ends, and the subscriber gets these events when it
                 // reconnects.
-                return ControlFlow::Break(api.visitors.part(self.visitor, piece));
+                return ControlFlow::Break(api.limits.reserve_chunk(self.visitor, piece));
             }
             tokio::task::yield_now().await;
         }
-        ControlFlow::Break(self.cursor.height.previous().map(id_alone))
+        ControlFlow::Break(self.cursor.height.previous().map(id_only_event))
     }
 
     /// Builds a keep-alive, which also carries the stream's position if possible.
-    fn beat(&mut self) -> Bytes {
+    fn heartbeat(&mut self) -> Bytes {
         // The first keep-alive carries the start position, so a subscriber that disconnects before any event resumes
         // there.
         let begins = |height: Height| height.next() == self.cursor.height && !self.cursor.begun;
-        match self.subscription.through() {
+        match self.subscription.received_through() {
             Some(height) if height >= self.cursor.height || begins(height) => {
                 self.cursor = height.next().into();
-                id_alone(height)
+                id_only_event(height)
             }
             _ => Bytes::from_static(b":\n\n"),
         }
     }
 }
 
-fn id_alone(height: Height) -> Bytes {
+fn id_only_event(height: Height) -> Bytes {
     format!("id: {height}\n\n").into()
 }
 
 impl Api {
     /// Resolves a member's name, or a public key in text form, to a key.
-    fn member(&self, member: &[u8]) -> Result<PublicKey, Problem> {
+    fn resolve_member(&self, member: &[u8]) -> Result<PublicKey, Problem> {
         let text = String::from_utf8_lossy(member);
         let members = self.service.members.now();
         let named = members.members.iter().find(|known| known.name == text);

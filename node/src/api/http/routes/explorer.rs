@@ -22,7 +22,10 @@ pub(in crate::api::http) async fn serve(request: Request) -> Response {
         return ([(header::ALLOW, "GET, HEAD")], problem).into_response();
     }
     // Another version of the node has different files under the same names, so browsers must revalidate.
-    let headers = [(header::CONTENT_TYPE, kind(name)), (header::CACHE_CONTROL, "no-cache")];
+    let headers = [
+        (header::CONTENT_TYPE, content_type(name)),
+        (header::CACHE_CONTROL, "no-cache"),
+    ];
     (headers, bytes).into_response()
 }
 
@@ -35,7 +38,7 @@ pub(in crate::api::http) fn file(path: &str) -> Option<(&'static str, &'static [
     FILES.iter().copied().find(|(known, _)| *known == name)
 }
 
-fn kind(name: &str) -> &'static str {
+fn content_type(name: &str) -> &'static str {
     match name.rsplit_once('.').map(|(_, ending)| ending) {
         Some("html") => "text/html; charset=utf-8",
         Some("js" | "mjs") => "text/javascript; charset=utf-8",
@@ -54,7 +57,7 @@ mod tests {
     fn the_page_is_there_and_every_file_has_a_type_that_browsers_take() {
         assert!(FILES.iter().any(|(name, _)| *name == "index.html"));
         for (name, _) in FILES {
-            assert_ne!(kind(name), "application/octet-stream", "{name}");
+            assert_ne!(content_type(name), "application/octet-stream", "{name}");
         }
     }
 }

@@ -11,10 +11,10 @@ use quipu_ledger::operation::{Namespace, Version};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::state::{not_executed, unexpected};
+use super::state::{not_executed, unexpected_response};
 use crate::api::http::block_cache::{Seen, SenderNames};
 use crate::api::http::cursor::Cursor;
-use crate::api::http::json::{Digest, Number, Place, Text, place_word, read_place};
+use crate::api::http::json::{Digest, Number, Place, Text, format_version, parse_version};
 use crate::api::http::operation::OperationOutline;
 use crate::api::http::params::Asked;
 use crate::api::http::problem::Problem;
@@ -94,10 +94,10 @@ pub(in crate::api::http) async fn history(
     room: Room,
     mut asked: Asked,
 ) -> Result<Response, Problem> {
-    let (namespace, key) = (asked.namespace(2)?, asked.name(3, "key")?.to_vec());
-    let cursor = Cursor::take(&mut asked, read_place)?;
-    let (limit, consistency) = (asked.limit()?, asked.consistency()?);
-    asked.end()?;
+    let (namespace, key) = (asked.namespace(2)?, asked.segment(3, "key")?.to_vec());
+    let cursor = Cursor::from_params(&mut asked, parse_version)?;
+    let (limit, consistency) = (asked.take_limit()?, asked.take_consistency()?);
+    asked.reject_unknown()?;
     let consistency = cursor.consistency(&api, consistency);
     let mut page = PageBuilder {
         api: &api,
@@ -128,7 +128,7 @@ pub(in crate::api::http) async fn history(
     }
     room.json(&HistoryPage {
         entries: page.entries,
-        next: next.map(|next| cursor.next(place_word(next), height)),
+        next: next.map(|next| cursor.next(format_version(next), height)),
         height: height.into(),
     })
 }
@@ -163,7 +163,7 @@ impl PageBuilder<'_> {
         };
         match self.api.call(call).await? {
             Answer::Versions { versions, next, height } => Ok((versions, next, height)),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -196,7 +196,7 @@ impl PageBuilder<'_> {
         if self.block.as_ref().is_some_and(|seen| seen.height() == height) {
             return Ok(());
         }
-        self.block = match self.api.chain.read(height) {
+        self.block = match self.api.blocks.read_uncached(height) {
             // The block was pruned after its value was read.
             Err(Unavailable::NotKnownHere { .. }) => None,
             read => read?,

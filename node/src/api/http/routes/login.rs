@@ -9,12 +9,12 @@ use utoipa::ToSchema;
 
 use crate::api::http::body::Kind;
 use crate::api::http::params::Asked;
-use crate::api::http::problem::{Problem, WRONG_TYPE};
+use crate::api::http::problem::{Problem, WRONG_MEDIA_TYPE};
 use crate::api::http::rate_limit::Room;
 use crate::api::http::{Api, body};
 
 /// Maximum size of a login body, in bytes.
-const MAX_BODY: usize = 4096;
+const MAX_BODY_BYTES: usize = 4096;
 
 /// A login request.
 #[derive(Deserialize, ToSchema)]
@@ -47,12 +47,15 @@ pub(in crate::api::http) async fn log_in(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    asked.end()?;
-    if body::kind(&headers)? != Kind::Json {
-        return Err(Problem::new(WRONG_TYPE, "send the token as JSON: {\"token\": \"...\"}"));
+    asked.reject_unknown()?;
+    if body::body_format(&headers)? != Kind::Json {
+        return Err(Problem::new(
+            WRONG_MEDIA_TYPE,
+            "send the token as JSON: {\"token\": \"...\"}",
+        ));
     }
-    let Login { token } = body::json(&body::read(body, MAX_BODY, &mut room).await?)?;
-    Ok(match api.guard.log_in(token.as_bytes(), &headers)? {
+    let Login { token } = body::json(&body::read(body, MAX_BODY_BYTES, &mut room).await?)?;
+    Ok(match api.access.log_in(token.as_bytes(), &headers)? {
         Some(cookie) => (StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response(),
         None => StatusCode::NO_CONTENT.into_response(),
     })
@@ -72,7 +75,7 @@ pub(in crate::api::http) async fn log_out(
     asked: Asked,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    asked.end()?;
-    let cookie = api.guard.log_out(&headers);
+    asked.reject_unknown()?;
+    let cookie = api.access.log_out(&headers);
     Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
 }

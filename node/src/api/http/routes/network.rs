@@ -26,9 +26,9 @@ use crate::api::http::problem::{INTERNAL, Problem};
 use crate::api::http::rate_limit::Room;
 
 /// Deadline of a status request to another node.
-const ASK: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the statuses of the other nodes are cached.
-const FRESH: Duration = Duration::from_secs(1);
+const STATUS_CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The network and its current membership.
 #[derive(Debug, Serialize, ToSchema)]
@@ -172,7 +172,7 @@ pub(in crate::api::http) async fn network(
     room: Room,
     asked: Asked,
 ) -> Result<Response, Problem> {
-    asked.end()?;
+    asked.reject_unknown()?;
     let Answer::Block { block: Some(block), .. } = api.call(Call::Membership).await? else {
         return Err(Problem::new(
             INTERNAL,
@@ -225,7 +225,7 @@ pub(in crate::api::http) async fn status(
     room: Room,
     asked: Asked,
 ) -> Result<Response, Problem> {
-    asked.end()?;
+    asked.reject_unknown()?;
     let (status, members) = (api.service.status.get(), api.service.members.now());
     room.json(&StatusView::new(&status, &members))
 }
@@ -239,11 +239,11 @@ pub(in crate::api::http) async fn status(
     responses((status = 200, description = "Each node's own report, cached for one second", body = NodesView)),
 )]
 pub(in crate::api::http) async fn nodes(State(api): State<Api>, room: Room, asked: Asked) -> Result<Response, Problem> {
-    asked.end()?;
+    asked.reject_unknown()?;
     let (own, members) = (api.service.status.get(), api.service.members.now());
     let others = api
-        .neighbours
-        .ask(&members, api.service.members.contacts(), own.slot.get())
+        .peer_statuses
+        .get_or_fetch(&members, api.service.members.contacts(), own.slot.get())
         .await;
     let status = |node: &Node| {
         let others = others.iter().find(|status| status.slot == node.slot);
@@ -260,19 +260,19 @@ pub(in crate::api::http) async fn nodes(State(api): State<Api>, room: Room, aske
 /// Fetches and caches the statuses of the other nodes. It authenticates with this node's key.
 pub(in crate::api::http) struct Neighbours {
     key: SecretKey,
-    told: Mutex<Option<(Instant, Arc<[NodeStatus]>)>>,
+    cached: Mutex<Option<(Instant, Arc<[NodeStatus]>)>>,
 }
 
 impl Neighbours {
     pub(in crate::api::http) fn new(key: SecretKey) -> Self {
         let told = Mutex::default();
-        Self { key, told }
+        Self { key, cached: told }
     }
 
     /// Returns the statuses of the other nodes that responded, from the cache if it is fresh.
-    async fn ask(&self, members: &Membership, contacts: &[Contact], own: u32) -> Arc<[NodeStatus]> {
-        let mut told = self.told.lock().await;
-        if let Some((_, statuses)) = told.as_ref().filter(|(when, _)| when.elapsed() < FRESH) {
+    async fn get_or_fetch(&self, members: &Membership, contacts: &[Contact], own: u32) -> Arc<[NodeStatus]> {
+        let mut told = self.cached.lock().await;
+        if let Some((_, statuses)) = told.as_ref().filter(|(when, _)| when.elapsed() < STATUS_CACHE_TTL) {
             return Arc::clone(statuses);
         }
         let others: Vec<Endpoint> = members
@@ -281,12 +281,12 @@ impl Neighbours {
             .filter(|node| node.slot.get() != own)
             .map(Into::into)
             .collect();
-        let statuses: Arc<[NodeStatus]> = self.statuses(others, contacts).await.into();
+        let statuses: Arc<[NodeStatus]> = self.fetch_statuses(others, contacts).await.into();
         *told = Some((Instant::now(), Arc::clone(&statuses)));
         statuses
     }
 
-    async fn statuses(&self, others: Vec<Endpoint>, contacts: &[Contact]) -> Vec<NodeStatus> {
+    async fn fetch_statuses(&self, others: Vec<Endpoint>, contacts: &[Contact]) -> Vec<NodeStatus> {
         let slots: Vec<_> = others.iter().map(|node| node.slot).collect();
         let Ok(client) = Client::with_contacts(others, contacts, &self.key, ClientSettings::default()) else {
             return Vec::new();
@@ -294,7 +294,7 @@ impl Neighbours {
         let mut asked = JoinSet::new();
         for slot in slots {
             let client = client.clone();
-            asked.spawn(async move { client.call_node(slot, Call::Status, ASK).await });
+            asked.spawn(async move { client.call_node(slot, Call::Status, STATUS_TIMEOUT).await });
         }
         let answers = asked.join_all().await;
         client.close().await;

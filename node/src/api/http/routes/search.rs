@@ -67,11 +67,11 @@ pub(in crate::api::http) async fn by_id_prefix(
     room: Room,
     mut asked: Asked,
 ) -> Result<Response, Problem> {
-    let (range, limit) = (asked.parameter::<IdRange>("prefix")?, asked.limit()?);
-    asked.end()?;
+    let (range, limit) = (asked.take_parsed::<IdRange>("prefix")?, asked.take_limit()?);
+    asked.reject_unknown()?;
     let range = range.ok_or_else(|| Problem::invalid("'prefix' is missing: give the beginning of a transaction id"))?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    room.json(&api.service.look(|| find(&api.service.store, &range, limit))?)
+    room.json(&api.service.read_store(|| find(&api.service.store, &range, limit))?)
 }
 
 fn find(store: &Store, IdRange(range): &IdRange, limit: usize) -> Result<IdPage, StoreError> {

@@ -82,12 +82,12 @@ pub(in crate::api::http) async fn list(
     mut asked: Asked,
 ) -> Result<Response, Problem> {
     let namespace = asked.namespace(2)?;
-    let cursor = Cursor::take(&mut asked, |key| hex::decode(key).ok())?;
-    let mut range = KeyRange::new(namespace.clone(), asked.bytes("prefix")?.unwrap_or_default());
-    range.end = asked.bytes("end")?;
-    range.reverse = asked.parameter("reverse")?.unwrap_or_default();
-    let (limit, consistency) = (asked.limit()?, asked.consistency()?);
-    asked.end()?;
+    let cursor = Cursor::from_params(&mut asked, |key| hex::decode(key).ok())?;
+    let mut range = KeyRange::new(namespace.clone(), asked.take_bytes("prefix")?.unwrap_or_default());
+    range.end = asked.take_bytes("end")?;
+    range.reverse = asked.take_parsed("reverse")?.unwrap_or_default();
+    let (limit, consistency) = (asked.take_limit()?, asked.take_consistency()?);
+    asked.reject_unknown()?;
     let call = ExtendedCall::ScanRange {
         range,
         after: cursor.after.clone().map(Into::into),
@@ -95,11 +95,11 @@ pub(in crate::api::http) async fn list(
         limit,
         consistency: cursor.consistency(&api, consistency),
     };
-    let (entries, next, height) = match api.service.answer_extended(call).await {
+    let (entries, next, height) = match api.service.handle_extended_request(call).await {
         Answer::Unavailable(unavailable) => return Err(unavailable.into()),
         Answer::Entries { entries, next, height } => (entries, next, height),
         Answer::NotFound { height } => return Err(not_executed(height)),
-        _ => return Err(unexpected()),
+        _ => return Err(unexpected_response()),
     };
     room.json(&EntryPage {
         entries: entries
@@ -138,9 +138,9 @@ pub(in crate::api::http) async fn get(
     room: Room,
     mut asked: Asked,
 ) -> Result<Response, Problem> {
-    let (namespace, key) = (asked.namespace(2)?, asked.name(3, "key")?.to_vec());
-    let (at, consistency) = (asked.parameter("at")?, asked.consistency()?);
-    asked.end()?;
+    let (namespace, key) = (asked.namespace(2)?, asked.segment(3, "key")?.to_vec());
+    let (at, consistency) = (asked.take_parsed("at")?, asked.take_consistency()?);
+    asked.reject_unknown()?;
     let call = Call::Get {
         namespace: namespace.clone(),
         key,
@@ -148,7 +148,7 @@ pub(in crate::api::http) async fn get(
         consistency,
     };
     let Answer::Value { entry, height } = api.call(call).await? else {
-        return Err(unexpected());
+        return Err(unexpected_response());
     };
     let Some(entry) = entry else {
         let mut detail = format!("the key has no value after block {height}");
@@ -197,10 +197,10 @@ pub(in crate::api::http) async fn proof(
     room: Room,
     mut asked: Asked,
 ) -> Result<Response, Problem> {
-    let key = StateKey::new(&asked.namespace(2)?, asked.name(3, "key")?);
-    let at: Option<Height> = asked.parameter("at")?;
-    let max_age = freshness::max_age(&mut asked)?;
-    asked.end()?;
+    let key = StateKey::new(&asked.namespace(2)?, asked.segment(3, "key")?);
+    let at: Option<Height> = asked.take_parsed("at")?;
+    let max_age = freshness::take_max_age(&mut asked)?;
+    asked.reject_unknown()?;
     if let Some(max_age) = max_age {
         if at.is_some() {
             return Err(Problem::invalid(
@@ -218,9 +218,11 @@ pub(in crate::api::http) async fn proof(
     };
     match api.prove(call).await? {
         Answer::StateProof { proof } => room.raw(proof.into_vec(), []),
-        Answer::NotCertified => Err(Problem::new(NOT_CERTIFIED, "that state is not certified yet").again(100)),
+        Answer::NotCertified => {
+            Err(Problem::new(NOT_CERTIFIED, "that state is not certified yet").with_retry_after(100))
+        }
         Answer::NotFound { height } => Err(not_executed(height)),
-        _ => Err(unexpected()),
+        _ => Err(unexpected_response()),
     }
 }
 
@@ -247,6 +249,6 @@ pub(in crate::api::http) fn not_executed(last: Height) -> Problem {
 }
 
 /// The problem for a response of the wrong type, which would be a bug in the client service.
-pub(in crate::api::http) fn unexpected() -> Problem {
+pub(in crate::api::http) fn unexpected_response() -> Problem {
     Problem::new(INTERNAL, "the client service returned an unexpected response")
 }

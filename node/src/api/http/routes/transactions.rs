@@ -33,13 +33,13 @@ use crate::protocol::responder::Reply;
 /// The largest and the default value of the `timeout` parameter.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 /// How long a submission with `wait=none` waits for a possible rejection.
-const AT_ONCE: Duration = Duration::from_millis(100);
+const REJECTION_WAIT: Duration = Duration::from_millis(100);
 /// The initial interval between lookups of a transaction that is not executed yet. It doubles up to
 /// [`MAX_POLL_INTERVAL`].
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
-const LOOK_SELDOM: Duration = Duration::from_millis(500);
+const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum body size in bytes: the largest transaction in base64, plus the surrounding JSON.
-const MAX_BODY: usize = MAX_TRANSACTION_BYTES / 3 * 4 + 1024;
+const MAX_BODY_BYTES: usize = MAX_TRANSACTION_BYTES / 3 * 4 + 1024;
 
 /// The value of the `wait` parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ enum Wait {
     Certified,
 }
 
-const WAITS: [(&str, Wait); 3] = [
+const WAIT_LEVELS: [(&str, Wait); 3] = [
     ("committed", Wait::Committed),
     ("certified", Wait::Certified),
     ("none", Wait::Nothing),
@@ -112,14 +112,14 @@ pub(in crate::api::http) async fn submit(
     body: Body,
 ) -> Result<Response, Problem> {
     let (wait, until) = (
-        asked.choice("wait", &WAITS)?.unwrap_or(Wait::Committed),
-        patience(&mut asked)?,
+        asked.take_choice("wait", &WAIT_LEVELS)?.unwrap_or(Wait::Committed),
+        take_deadline(&mut asked)?,
     );
-    asked.end()?;
-    let kind = body::kind(&headers)?;
+    asked.reject_unknown()?;
+    let kind = body::body_format(&headers)?;
     // The time that the body takes to arrive does not count against the wait for the result.
     let patience = until.saturating_duration_since(Instant::now());
-    let sent = body::read(body, MAX_BODY, &mut room).await?;
+    let sent = body::read(body, MAX_BODY_BYTES, &mut room).await?;
     let transaction = match kind {
         Kind::Bytes => sent,
         Kind::Json => {
@@ -135,17 +135,17 @@ pub(in crate::api::http) async fn submit(
     api.service.submit_from(visitor.address(), transaction, reply);
     // Even with `wait=none`, wait briefly: a rejection is known almost at once, and the client should get it.
     let until = if wait == Wait::Nothing {
-        soon(AT_ONCE)
+        deadline_after(REJECTION_WAIT)
     } else {
-        soon(patience)
+        deadline_after(patience)
     };
     let answer = timeout_at(until, answered).await.ok().and_then(Result::ok);
     match answer {
         Some(Answer::Executed(receipt)) => {
             if wait == Wait::Certified {
-                api.certified(receipt.version.height, until).await;
+                api.await_certified(receipt.version.height, until).await;
             }
-            room.json(&api.result(&receipt)?)
+            room.json(&api.transaction_result(&receipt)?)
         }
         Some(Answer::Rejected(rejection)) => Err(rejection.into()),
         Some(Answer::Unavailable(unavailable)) => Err(unavailable.into()),
@@ -183,24 +183,26 @@ pub(in crate::api::http) async fn get(
     room: Room,
     mut asked: Asked,
 ) -> Result<Response, Problem> {
-    let id = TransactionId(asked.named(2, "id")?);
+    let id = TransactionId(asked.parse_segment(2, "id")?);
     let (wait, until) = (
-        asked.choice("wait", &WAITS)?.unwrap_or(Wait::Nothing),
-        patience(&mut asked)?,
+        asked.take_choice("wait", &WAIT_LEVELS)?.unwrap_or(Wait::Nothing),
+        take_deadline(&mut asked)?,
     );
-    asked.end()?;
-    let receipt = api.find(id, (wait != Wait::Nothing).then_some(until)).await?;
+    asked.reject_unknown()?;
+    let receipt = api
+        .find_transaction(id, (wait != Wait::Nothing).then_some(until))
+        .await?;
     let (height, position) = (receipt.version.height, receipt.version.position);
     if wait == Wait::Certified {
-        api.certified(height, until).await;
+        api.await_certified(height, until).await;
     }
-    let seen = api.chain.block(height)?.ok_or_else(|| not_found(id))?;
+    let seen = api.blocks.block(height)?.ok_or_else(|| not_found(id))?;
     let position = usize::try_from(position).unwrap_or(usize::MAX);
     if asked.raw {
         let transaction = seen.block.transactions().get(position).ok_or_else(|| not_found(id))?;
         return room.raw(transaction.bytes().to_vec(), [("quipu-height", height.to_string())]);
     }
-    let transaction = seen.proven(position, api.chain.is_certified(height)?);
+    let transaction = seen.transaction_with_proof(position, api.blocks.is_certified(height)?);
     room.json(&transaction.ok_or_else(|| not_found(id))?)
 }
 
@@ -231,12 +233,12 @@ pub(in crate::api::http) async fn receipt(
     room: Room,
     mut asked: Asked,
 ) -> Result<Response, Problem> {
-    let id = TransactionId(asked.named(2, "id")?);
-    let max_age = freshness::max_age(&mut asked)?;
-    let newest = asked.parameter("newest")?.unwrap_or(false) || max_age.is_some();
-    asked.end()?;
+    let id = TransactionId(asked.parse_segment(2, "id")?);
+    let max_age = freshness::take_max_age(&mut asked)?;
+    let newest = asked.take_parsed("newest")?.unwrap_or(false) || max_age.is_some();
+    asked.reject_unknown()?;
     if let Some(max_age) = max_age {
-        api.find(id, None).await?;
+        api.find_transaction(id, None).await?;
         api.await_fresh_block(max_age).await?;
     }
     match api
@@ -252,14 +254,14 @@ pub(in crate::api::http) async fn receipt(
             NOT_CERTIFIED,
             format!("transaction {id} is executed, but not certified yet"),
         )
-        .again(100)),
+        .with_retry_after(100)),
         _ => Err(not_found(id)),
     }
 }
 
 /// Removes the `timeout` parameter and converts it to a deadline.
-fn patience(asked: &mut Asked) -> Result<Instant, Problem> {
-    let seconds: Option<u32> = asked.parameter("timeout")?;
+fn take_deadline(asked: &mut Asked) -> Result<Instant, Problem> {
+    let seconds: Option<u32> = asked.take_parsed("timeout")?;
     let wait = seconds.map_or(MAX_WAIT, |seconds| Duration::from_secs(seconds.into()));
     if wait > MAX_WAIT {
         return Err(Problem::invalid(format!(
@@ -267,10 +269,10 @@ fn patience(asked: &mut Asked) -> Result<Instant, Problem> {
             MAX_WAIT.as_secs()
         )));
     }
-    Ok(soon(wait))
+    Ok(deadline_after(wait))
 }
 
-fn soon(wait: Duration) -> Instant {
+fn deadline_after(wait: Duration) -> Instant {
     let now = Instant::now();
     now.checked_add(wait).unwrap_or(now)
 }
@@ -284,11 +286,14 @@ fn not_found(id: TransactionId) -> Problem {
 
 impl Api {
     /// Looks up a transaction. If `until` is given, waits until then for it to be executed.
-    async fn find(&self, id: TransactionId, until: Option<Instant>) -> Result<Receipt, Problem> {
-        let (mut executed, mut pause) = (self.service.status.watch_executed(), LOOK_AGAIN);
+    async fn find_transaction(&self, id: TransactionId, until: Option<Instant>) -> Result<Receipt, Problem> {
+        let (mut executed, mut pause) = (self.service.status.watch_executed(), INITIAL_POLL_INTERVAL);
         while let Some(until) = until {
             executed.mark_unchanged();
-            if let Some(receipt) = self.service.look(|| admission::find(&self.service.store, id))? {
+            if let Some(receipt) = self
+                .service
+                .read_store(|| admission::find_transaction_status(&self.service.store, id))?
+            {
                 return Ok(receipt);
             }
             let next = async {
@@ -298,7 +303,7 @@ impl Api {
             if !matches!(timeout_at(until, next).await, Ok(Ok(()))) {
                 break;
             }
-            pause = pause.saturating_mul(2).min(LOOK_SELDOM);
+            pause = pause.saturating_mul(2).min(MAX_POLL_INTERVAL);
         }
         // Report "not found" only after a linearizable lookup, because this node may lag.
         match self.call(Call::Lookup { id, expires_at: None }).await? {
@@ -307,7 +312,7 @@ impl Api {
         }
     }
 
-    fn result(&self, receipt: &Receipt) -> Result<TransactionResult, Problem> {
+    fn transaction_result(&self, receipt: &Receipt) -> Result<TransactionResult, Problem> {
         let (status, reason, failed_operation) = outcome_fields(receipt.outcome);
         Ok(TransactionResult {
             id: receipt.id.into(),
@@ -316,15 +321,15 @@ impl Api {
             height: receipt.version.height.into(),
             position: receipt.version.position.into(),
             block: receipt.block.into(),
-            certified: self.chain.is_certified(receipt.version.height)?,
+            certified: self.blocks.is_certified(receipt.version.height)?,
             failed_operation,
         })
     }
 
     /// Waits until the results of the block at `height` are certified, or until the deadline.
-    async fn certified(&self, height: Height, until: Instant) {
+    async fn await_certified(&self, height: Height, until: Instant) {
         let mut certified = self.service.status.watch_certified();
-        while self.chain.is_certified(height) == Ok(false) {
+        while self.blocks.is_certified(height) == Ok(false) {
             if !matches!(timeout_at(until, certified.changed()).await, Ok(Ok(()))) {
                 return;
             }

@@ -13,48 +13,49 @@ use quipu_ledger::vote::SignatureEntry;
 use quipu_node::api::http::operations_json;
 use serde_json::{Value, json};
 
-use crate::output::format::{bytes_json, time_text, with};
+use crate::output::format::{bytes_json, time_text, with_fields};
 use crate::output::json::{membership_json, node_json};
 use crate::rpc::block::Executed;
 
 /// Writes the line of a block.
 pub(super) fn write(executed: &Executed, output: &mut impl Write) -> io::Result<()> {
-    serde_json::to_writer(&mut *output, &line(executed))?;
+    serde_json::to_writer(&mut *output, &block_json(executed))?;
     output.write_all(b"\n")
 }
 
-fn line(executed: &Executed) -> Value {
+fn block_json(executed: &Executed) -> Value {
     let Executed { block, outcomes } = executed;
     let header = block.header();
     let transactions = block.transactions().iter().enumerate();
-    let transactions = transactions.map(|(position, transaction)| of(transaction, outcomes.get(position)));
+    let transactions =
+        transactions.map(|(position, transaction)| transaction_json(transaction, outcomes.get(position)));
     let transactions = transactions.collect::<Vec<_>>();
-    let mut line = with(
+    let mut line = with_fields(
         executed.json(),
         [
             ("network", json!(header.network.to_string())),
             ("membership", json!(header.membership.to_string())),
             ("results_chain", json!(header.executed.results_chain.to_string())),
-            ("signature", json!(block.signature().map(signature))),
+            ("signature", json!(block.signature().map(signature_hex))),
             ("transactions", json!(transactions)),
         ],
     );
     if outcomes.len() < block.transactions().len() {
-        line = with(line, [("failed", Value::Null)]);
+        line = with_fields(line, [("failed", Value::Null)]);
     }
     match &block.body().items {
         Items::Transactions(_) => line,
-        Items::Votes(votes) => with(line, [("votes", votes.iter().map(vote).collect())]),
-        Items::Membership(record) => with(line, [("change", change(record))]),
+        Items::Votes(votes) => with_fields(line, [("votes", votes.iter().map(vote_json).collect())]),
+        Items::Membership(record) => with_fields(line, [("change", change_json(record))]),
     }
 }
 
-fn signature(signature: &quipu_crypto::signature::Signature) -> String {
+fn signature_hex(signature: &quipu_crypto::signature::Signature) -> String {
     hex::encode(signature.as_bytes())
 }
 
 /// The JSON form of a transaction. `outcome` is `None` if it has not been executed yet.
-fn of(transaction: &SignedTransaction, outcome: Option<&Outcome>) -> Value {
+fn transaction_json(transaction: &SignedTransaction, outcome: Option<&Outcome>) -> Value {
     let body = transaction.body();
     let (status, reason) = match outcome {
         None => (None, None),
@@ -70,20 +71,20 @@ fn of(transaction: &SignedTransaction, outcome: Option<&Outcome>) -> Value {
         "expires_at": time_text(body.expires_at),
         "operations": operations_json(&body.operations),
         "memo": bytes_json(&body.memo),
-        "signature": signature(transaction.signature()),
+        "signature": signature_hex(transaction.signature()),
     })
 }
 
-fn vote(vote: &SignatureEntry) -> Value {
+fn vote_json(vote: &SignatureEntry) -> Value {
     json!({
         "slot": vote.slot.to_string(),
         "outgoing": vote.outgoing,
-        "signature": signature(&vote.signature),
+        "signature": signature_hex(&vote.signature),
     })
 }
 
 /// The membership that starts at this block, and the organisations that approved it.
-fn change(record: &MembershipRecord) -> Value {
+fn change_json(record: &MembershipRecord) -> Value {
     let names = |approvals: &[(String, _)]| json!(approvals.iter().map(|(name, _)| name).collect::<Vec<_>>());
     let (step, approved) = match record {
         MembershipRecord::Genesis(_) => ("genesis", Value::Null),
@@ -98,5 +99,5 @@ fn change(record: &MembershipRecord) -> Value {
         ("approved_by", approved),
         ("outgoing", json!(outgoing)),
     ];
-    with(membership_json(membership), fields)
+    with_fields(membership_json(membership), fields)
 }

@@ -7,11 +7,11 @@ use std::path::Path;
 use crate::error::Failure;
 use crate::output::atomic_file::Draft;
 
-const PIECE_BYTES: usize = 256 * 1024;
+const BUFFER_BYTES: usize = 256 * 1024;
 
 /// A buffered writer for an export.
 pub(super) enum Target {
-    Standard(BufWriter<Stdout>),
+    Stdout(BufWriter<Stdout>),
     File(BufWriter<File>, Draft),
 }
 
@@ -25,27 +25,27 @@ impl Target {
                 return Err(Failure::usage("refusing to write a binary export to a terminal")
                     .hint("pass --out FILE or redirect the output; for readable text, use --format ndjson"));
             }
-            return Ok(Self::Standard(BufWriter::with_capacity(PIECE_BYTES, out)));
+            return Ok(Self::Stdout(BufWriter::with_capacity(BUFFER_BYTES, out)));
         };
-        let (draft, file) = Draft::file(path)?;
-        Ok(Self::File(BufWriter::with_capacity(PIECE_BYTES, file), draft))
+        let (draft, file) = Draft::create(path)?;
+        Ok(Self::File(BufWriter::with_capacity(BUFFER_BYTES, file), draft))
     }
 
     /// Flushes the export. A file is also synced and given its final name.
-    pub(super) fn keep(self) -> io::Result<()> {
+    pub(super) fn finish(self) -> io::Result<()> {
         match self {
-            Self::Standard(mut out) => out.flush(),
+            Self::Stdout(mut out) => out.flush(),
             Self::File(mut file, draft) => {
                 file.flush()?;
                 file.get_ref().sync_all()?;
-                draft.keep()
+                draft.commit()
             }
         }
     }
 
     fn output(&mut self) -> &mut dyn Write {
         match self {
-            Self::Standard(out) => out,
+            Self::Stdout(out) => out,
             Self::File(file, _) => file,
         }
     }

@@ -16,10 +16,10 @@ use super::{proven_json, proven_text};
 use crate::args::{Global, Identity};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
-use crate::output::format::{read_block_name, read_duration, with};
+use crate::output::format::{read_block_ref, read_duration, with_fields};
 use crate::rpc::certification;
 use crate::rpc::certification::Verdict;
-use crate::session::{READ_TIMEOUT, Session, unexpected};
+use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// Fetch the receipt of a transaction and write it to a file.
 #[derive(Args, Debug)]
@@ -37,7 +37,7 @@ pub(crate) struct Get {
     #[arg(long, value_name = "TIME", value_parser = read_duration)]
     max_age: Option<Duration>,
     /// Prove the voter set starting from this trusted block. Verifiers must pass the same block with --trust.
-    #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_name)]
+    #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_ref)]
     trust: Option<(Height, Hash)>,
     #[command(flatten)]
     identity: Identity,
@@ -48,17 +48,17 @@ impl Get {
         let session = Session::open(global, &self.identity)?;
         session.expect_certificates()?;
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
-        let fetch = async |wait| self.verify(&session, self.ask(&session, wait).await?);
+        let fetch = async |wait| self.verify(&session, self.fetch_receipt(&session, wait).await?);
         let (proven, bytes) = session
             .run(certification::fetch_fresh(&session, self.max_age, wait, fetch))?
-            .map_err(|fault| certification::refused("the node's response", "receipt", &fault))?;
+            .map_err(|fault| certification::verification_error("the node's response", "receipt", &fault))?;
         let path = self
             .out
             .clone()
             .unwrap_or_else(|| format!("{}.receipt", self.id).into());
         std::fs::write(&path, &bytes).map_err(|error| Failure::file(&path, "write", &error))?;
         let (file, length) = (path.display().to_string(), bytes.len());
-        let json = with(
+        let json = with_fields(
             proven_json(&proven),
             [("file", json!(file)), ("bytes", json!(length.to_string()))],
         );
@@ -75,26 +75,26 @@ impl Get {
         })?;
         let verdict = receipt.verify(
             &session.genesis.block(),
-            &certification::demands(self.trust, self.max_age),
+            &certification::verify_policy(self.trust, self.max_age),
         );
         Ok(verdict.map(|proven| (proven, bytes)).map_err(Into::into))
     }
 
-    async fn ask(&self, session: &Session, wait: Duration) -> Result<Vec<u8>, Failure> {
+    async fn fetch_receipt(&self, session: &Session, wait: Duration) -> Result<Vec<u8>, Failure> {
         let id = TransactionId(self.id);
         let call = Call::Prove {
             id,
             newest: self.newest || self.max_age.is_some(),
             since: self.trust.map(|(height, _)| height),
         };
-        match certification::ask(session, call, wait, &format!("transaction {id}")).await? {
+        match certification::request_certified(session, call, wait, &format!("transaction {id}")).await? {
             Answer::Proof { receipt } => Ok(receipt.into_vec()),
             Answer::NotFound { height } => {
                 let text = format!("transaction {id} is not in any block up to {height}");
                 Err(Failure::new(Exit::NotFound, "not_found", text)
                     .hint("`quipu tx show` shows whether it can still be executed"))
             }
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 }

@@ -16,9 +16,9 @@ use serde_json::json;
 use super::{proven_json, proven_text};
 use crate::error::{Exit, Failure};
 use crate::input;
-use crate::output::format::{bytes_json, with};
+use crate::output::format::{bytes_json, with_fields};
 use crate::output::{Output, describe};
-use crate::rpc::certification::{Demanded, refused};
+use crate::rpc::certification::{Demanded, verification_error};
 use crate::session::offline::Offline;
 
 /// Verify a receipt using only the genesis, and show what it proves and who signed it.
@@ -52,9 +52,9 @@ impl Verify {
                 .hint("do not rely on it; get it again with `quipu receipt get`")
         })?;
         let proven = receipt
-            .verify(&genesis, &self.demanded.demands())
-            .map_err(|fault| refused(&from, "receipt", &fault.into()))?;
-        self.demand(&proven)
+            .verify(&genesis, &self.demanded.policy())
+            .map_err(|fault| verification_error(&from, "receipt", &fault.into()))?;
+        self.check_requirements(&proven)
             .map_err(|(code, why)| Failure::new(Exit::Verification, code, format!("{from}: {why}")))?;
         let (json, text) = (proven_json(&proven), proven_text(&proven));
         match &self.document {
@@ -66,13 +66,13 @@ impl Verify {
                 let key = describe::quoted(key);
                 let text =
                     format!("{text}\nfile          {name} has the hash that is stored under {key} in {namespace}");
-                output.data(&with(json, [("matched", found)]), text)
+                output.data(&with_fields(json, [("matched", found)]), text)
             }
         }
     }
 
     /// Checks a valid receipt against `--id` and `--applied`. Returns the error code and message if it does not match.
-    fn demand(&self, proven: &Proven) -> Result<(), (&'static str, String)> {
+    fn check_requirements(&self, proven: &Proven) -> Result<(), (&'static str, String)> {
         let id = proven.transaction.id();
         if self.id.is_some_and(|wanted| wanted != id.0) {
             return Err((

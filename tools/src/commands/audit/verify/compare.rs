@@ -12,7 +12,7 @@ use quipu_ledger::verify::{self, Comparison, Finding, First, Level, Report, Veri
 use serde_json::{Value, json};
 
 use super::source::{Asker, Place};
-use super::{finding_json, watched};
+use super::{finding_json, with_progress};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::output::format::time_text;
@@ -34,7 +34,7 @@ pub(super) struct Compared {
     comparison: Comparison,
     /// Set if both chains have final blocks above their last common block.
     conflict: Option<Finding>,
-    liars: Vec<Liar>,
+    equivocators: Vec<Liar>,
 }
 
 /// A node that has signed conflicting statements.
@@ -59,7 +59,7 @@ pub(super) fn compare<'p>(
     };
     let (report, comparison) = ours.read(genesis, asker, level, |one| {
         other.read(genesis, asker, level, |theirs| {
-            Ok(watched(output, |progress| {
+            Ok(with_progress(output, |progress| {
                 verify::compare(one, theirs, genesis, options, progress)
             })?)
         })
@@ -75,7 +75,7 @@ pub(super) fn compare<'p>(
 impl Liar {
     /// Finds the misbehaviour that can be proven to anyone with the genesis, and writes the evidence to `evidence`. The
     /// copy in `dir` may be needed to prove which node had a key.
-    fn of(
+    fn find_all(
         comparison: &Comparison,
         genesis: &Block,
         dir: Option<&Path>,
@@ -89,7 +89,7 @@ impl Liar {
             let name = format!("evidence-{}-{}", guilty.slot, guilty.said.code());
             let file = evidence.map(|into| into.join(name));
             // One piece of evidence per node and kind of misbehaviour is enough.
-            if liars.iter().any(|known| known.is_of(&guilty)) {
+            if liars.iter().any(|known| known.is_same_offence(&guilty)) {
                 continue;
             }
             if let Some(file) = &file {
@@ -100,7 +100,7 @@ impl Liar {
         Ok(liars)
     }
 
-    fn is_of(&self, other: &Guilty) -> bool {
+    fn is_same_offence(&self, other: &Guilty) -> bool {
         (self.guilty.slot, self.guilty.said.code()) == (other.slot, other.said.code())
     }
 
@@ -119,7 +119,12 @@ impl Liar {
 impl Compared {
     /// Completes the comparison with the report on the first chain, and writes any evidence to the directory
     /// `evidence`.
-    pub(super) fn of(pair: Pair<'_>, ours: &Report, genesis: &Block, evidence: Option<&Path>) -> Result<Self, Failure> {
+    pub(super) fn new(
+        pair: Pair<'_>,
+        ours: &Report,
+        genesis: &Block,
+        evidence: Option<&Path>,
+    ) -> Result<Self, Failure> {
         let Pair {
             name,
             report,
@@ -133,14 +138,14 @@ impl Compared {
         Ok(Self {
             name,
             conflict: comparison.conflict(ours, &report),
-            liars: Liar::of(&comparison, genesis, dir, evidence)?,
+            equivocators: Liar::find_all(&comparison, genesis, dir, evidence)?,
             report,
             comparison,
         })
     }
 
     /// Fails on the first of: a conflict between the chains, a finding in the other chain, or proven misbehaviour.
-    pub(super) fn verdict(&self) -> Result<(), Failure> {
+    pub(super) fn check(&self) -> Result<(), Failure> {
         let (finding, hint) = match (&self.conflict, self.report.findings.first()) {
             (Some(finding), _) => (
                 finding,
@@ -150,14 +155,19 @@ impl Compared {
                 finding,
                 "the problem is in the other source, not in this copy: compare with a different one",
             ),
-            (None, None) => return self.liars.first().map_or(Ok(()), |liar| Err(self.lied(liar))),
+            (None, None) => {
+                return self
+                    .equivocators
+                    .first()
+                    .map_or(Ok(()), |liar| Err(self.misbehaviour_error(liar)));
+            }
         };
         let text = format!("comparing with {} failed: {finding}", self.name);
         Err(Failure::new(Exit::Verification, "verification_failed", text).hint(hint))
     }
 
     /// Equivocation is an error regardless of which chain is the real one.
-    fn lied(&self, Liar { guilty, .. }: &Liar) -> Failure {
+    fn misbehaviour_error(&self, Liar { guilty, .. }: &Liar) -> Failure {
         let text = format!("comparing with {} revealed misbehaviour: {guilty}", self.name);
         Failure::new(Exit::Verification, "lie", text)
             .hint("send the evidence to the other organisations; anyone with the genesis can verify it")
@@ -185,7 +195,7 @@ impl Compared {
             "height": self.report.height.to_string(),
             "tip": self.report.tip.to_string(),
             "certified": self.report.certified.map(|height| height.to_string()),
-            "liars": self.liars.iter().map(Liar::json).collect::<Vec<_>>(),
+            "liars": self.equivocators.iter().map(Liar::json).collect::<Vec<_>>(),
             "findings": findings.map(finding_json).collect::<Vec<_>>(),
         })
     }
@@ -223,10 +233,10 @@ impl Compared {
         };
         let mut text = format!("\nagainst       {}: {what}", self.name);
         if let (Some(here), Some(there)) = (here, there) {
-            text.push_str(&format!("\n  here        {}", side(here, ours)));
-            text.push_str(&format!("\n  there       {}", side(there, &self.report)));
+            text.push_str(&format!("\n  here        {}", describe_branch(here, ours)));
+            text.push_str(&format!("\n  there       {}", describe_branch(there, &self.report)));
         }
-        for Liar { guilty, file } in &self.liars {
+        for Liar { guilty, file } in &self.equivocators {
             text.push_str(&format!("\nproven        {guilty}"));
             let file = file.as_ref().map(|file| file.display().to_string());
             let evidence = file.unwrap_or_else(|| "not written: pass a directory with --evidence".to_owned());
@@ -240,7 +250,7 @@ impl Compared {
 }
 
 /// Describes the first block on one side of a fork, and how much of that side is final.
-fn side(first: &First, report: &Report) -> String {
+fn describe_branch(first: &First, report: &Report) -> String {
     let First { id, proposer, time } = first;
     let last = report.certified.max(Some(report.committed));
     let last = last.filter(|last| *last >= id.height);

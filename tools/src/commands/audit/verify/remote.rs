@@ -19,20 +19,20 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use super::source::Asker;
 use crate::error::Failure;
-use crate::session::{known_network, runtime, unexpected};
+use crate::session::{known_network, runtime, unexpected_response};
 
 /// Number of blocks requested concurrently.
-const AT_ONCE: u64 = 16;
+const BLOCK_BATCH_SIZE: u64 = 16;
 /// Maximum number of fetched batches waiting to be verified.
-const AHEAD: usize = 2;
+const PREFETCH_BATCHES: usize = 2;
 
 /// The chain of a running node, at least up to the last block that it had executed when this was opened.
 pub(super) struct Remote {
     runtime: Runtime,
     node: Node,
     last: Height,
-    coming: Receiver<Result<Vec<RawBlock>, Failure>>,
-    here: VecDeque<RawBlock>,
+    batches: Receiver<Result<Vec<RawBlock>, Failure>>,
+    buffered: VecDeque<RawBlock>,
     failed: Option<Failure>,
 }
 
@@ -62,14 +62,14 @@ impl Remote {
             wait: asker.wait,
         };
         let last = runtime.block_on(node.status())?.executed.height;
-        let (send, coming) = mpsc::channel(AHEAD);
+        let (send, coming) = mpsc::channel(PREFETCH_BATCHES);
         runtime.spawn(node.clone().fetch(last, level, send));
         Ok(Self {
             runtime,
             node,
             last,
-            coming,
-            here: VecDeque::new(),
+            batches: coming,
+            buffered: VecDeque::new(),
             failed: None,
         })
     }
@@ -84,9 +84,9 @@ impl Remote {
 
 impl Source for Remote {
     fn read(&mut self, height: Height) -> Result<Option<RawBlock>, Finding> {
-        while self.here.is_empty() {
-            match self.coming.blocking_recv() {
-                Some(Ok(blocks)) => self.here.extend(blocks),
+        while self.buffered.is_empty() {
+            match self.batches.blocking_recv() {
+                Some(Ok(blocks)) => self.buffered.extend(blocks),
                 Some(Err(failure)) => {
                     let detail = failure.message.clone();
                     self.failed = Some(failure);
@@ -99,7 +99,7 @@ impl Source for Remote {
                 None => return Ok(None),
             }
         }
-        Ok(self.here.pop_front())
+        Ok(self.buffered.pop_front())
     }
 
     fn count(&self) -> u64 {
@@ -136,7 +136,7 @@ impl Node {
     async fn status(&self) -> Result<NodeStatus, Failure> {
         match self.call(Call::Status).await? {
             Answer::Status(status) => Ok(*status),
-            other => Err(unexpected(&other)),
+            other => Err(unexpected_response(&other)),
         }
     }
 
@@ -170,14 +170,14 @@ impl Node {
     async fn headers(&self, first: Height) -> Result<Vec<RawBlock>, Failure> {
         let run = match self.call(Call::Supply(SupplyCall::Headers { first })).await? {
             Answer::Supply(Supply::Headers(run)) => run,
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         let Some(HeaderRun { links, certificate }) = run.map(|run| *run) else {
             return Ok(Vec::new());
         };
         let mut blocks = Vec::with_capacity(links.len());
         for (height, link) in (first.get()..).map(Height).zip(links) {
-            let link = bare(link);
+            let link = header_only_block(link);
             // The votes in an opening block prove the election. If the block is unavailable, the certificate has to
             // suffice.
             let opens = link.body.is_none() && !link.is_of_transactions();
@@ -195,7 +195,7 @@ impl Node {
     }
 
     async fn blocks(&self, first: Height, last: Height) -> Result<Vec<RawBlock>, Failure> {
-        let last = last.min(first.plus(AT_ONCE.saturating_sub(1)));
+        let last = last.min(first.plus(BLOCK_BATCH_SIZE.saturating_sub(1)));
         let ask = |height| {
             let node = self.clone();
             tokio::spawn(async move { node.block(Height(height)).await })
@@ -213,7 +213,7 @@ impl Node {
         let height = Some(height);
         let bytes = match self.call(Call::Block { height }).await? {
             Answer::Block { block, .. } => block,
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         let block = bytes.map(|bytes| RawBlock::decode(&bytes)).transpose();
         block.map_err(|error| {
@@ -225,7 +225,7 @@ impl Node {
     }
 }
 
-fn bare(link: HeaderLink) -> RawBlock {
+fn header_only_block(link: HeaderLink) -> RawBlock {
     RawBlock {
         header: link.header,
         signature: link.signature,

@@ -37,7 +37,7 @@ pub(super) struct Asker {
 
 impl Place {
     /// Resolves `text` to a directory, a file, a node name in the genesis, or `KEY@HOST:PORT`, in that order.
-    pub(super) fn find(text: &str, genesis: &Genesis) -> Result<Self, Failure> {
+    pub(super) fn resolve(text: &str, genesis: &Genesis) -> Result<Self, Failure> {
         let path = PathBuf::from(text);
         let mut nodes = genesis.membership().nodes.iter();
         Ok(match nodes.find(|node| node.name == text) {
@@ -65,14 +65,14 @@ impl Place {
     ) -> Result<T, Failure> {
         match self {
             Self::Copy(dir) => {
-                let chain = Chain::open(dir)?.map_err(|finding| self.damaged(&finding))?;
-                let mut blocks = chain.blocks(level).map_err(|finding| self.damaged(&finding))?;
+                let chain = Chain::open(dir)?.map_err(|finding| self.corruption_error(&finding))?;
+                let mut blocks = chain.blocks(level).map_err(|finding| self.corruption_error(&finding))?;
                 let made = use_it(&mut blocks);
                 chain.check_environment()?;
                 made
             }
             Self::Export(file) => quipu_ledger::transfer::read(open_export(file)?, genesis, use_it)?
-                .map_err(|finding| self.damaged(&finding))?,
+                .map_err(|finding| self.corruption_error(&finding))?,
             Self::Node(endpoint) => {
                 let mut remote = Remote::open(endpoint.clone(), genesis, &asker()?, level)?;
                 let made = use_it(&mut remote);
@@ -82,7 +82,7 @@ impl Place {
         }
     }
 
-    fn damaged(&self, finding: &Finding) -> Failure {
+    fn corruption_error(&self, finding: &Finding) -> Failure {
         let text = format!("{self} cannot be read as a chain: {finding}");
         Failure::new(Exit::Verification, "verification_failed", text)
             .hint("verify it on its own to see how much of it is intact")

@@ -17,7 +17,7 @@ use self::entries::Entries;
 use self::survey::Survey;
 use super::pipeline::{Content, Delivery, Parcel};
 use super::signed_file::{Reader, Writer};
-use super::submit::executed_before;
+use super::submit::current_executed_height;
 use super::wait::Wait;
 use crate::args::{Global, Identity, path_parser};
 use crate::error::{Exit, Failure};
@@ -66,7 +66,7 @@ pub(crate) struct Import {
 impl Import {
     pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         if self.dry_run {
-            let survey = self.survey(&Input::open(&self.file)?, output)?;
+            let survey = self.check_input(&Input::open(&self.file)?, output)?;
             return output.data(&survey.json(), survey.text());
         }
         let session = Session::open(
@@ -78,12 +78,12 @@ impl Import {
         self.wait.check(&session)?;
         let mut signer = Signer::new(&session, self.expires_in);
         let input = Input::open(&self.file)?;
-        let survey = self.survey(&input, output)?;
-        let (save, kept) = self.keep(&session)?;
+        let survey = self.check_input(&input, output)?;
+        let (save, kept) = self.open_save_file(&session)?;
         let source = self.source(&input, &session, kept)?;
         let (summary, result, waited) = session.run(async {
             let before = if kept > 0 {
-                Some(executed_before(&session, global.timeout).await?)
+                Some(current_executed_height(&session, global.timeout).await?)
             } else {
                 None
             };
@@ -97,16 +97,16 @@ impl Import {
                 progress: Progress::new(output, "importing", survey.records),
             };
             let (summary, result) = delivery.run(source).await;
-            Ok((summary, result, self.wait.all(&session, global).await?))
+            Ok((summary, result, self.wait.wait_for_all(&session, global).await?))
         })?;
         output.done(
             &survey.add_to(waited.add_to(summary.json())),
             waited.text(summary.text()),
             summary.text(),
         )?;
-        result.map_err(|failure| self.broken_off(failure))?;
-        summary.verdict()?;
-        waited.verdict()
+        result.map_err(|failure| self.add_resume_hint(failure))?;
+        summary.check()?;
+        waited.check()
     }
 
     fn entries(&self, input: &Input) -> Result<Entries, Failure> {
@@ -114,7 +114,7 @@ impl Import {
     }
 
     /// Checks the whole input, and prints the notes and warnings about it.
-    fn survey(&self, input: &Input, output: Output) -> Result<Survey, Failure> {
+    fn check_input(&self, input: &Input, output: Output) -> Result<Survey, Failure> {
         let spinner = Progress::spinner(output, "checking");
         let survey = Survey::run(input, self.entries(input)?, &self.namespace)?;
         drop(spinner);
@@ -123,7 +123,7 @@ impl Import {
     }
 
     /// Opens the `--save` file, if any, and returns it with the number of transactions that it already has.
-    fn keep(&self, session: &Session) -> Result<(Option<Writer>, u64), Failure> {
+    fn open_save_file(&self, session: &Session) -> Result<(Option<Writer>, u64), Failure> {
         let network = session.genesis.network_id();
         match &self.save {
             Some(path) if self.resume && path.exists() => {
@@ -156,7 +156,7 @@ impl Import {
             let Some(reader) = saved.as_mut().filter(|_| left > 0) else {
                 return Ok(Parcel {
                     label,
-                    content: Content::Wish(wish),
+                    content: Content::Unsigned(wish),
                 });
             };
             left = left.saturating_sub(1);
@@ -184,7 +184,7 @@ impl Import {
     }
 
     /// Adds a hint on how to resume an interrupted import.
-    fn broken_off(&self, failure: Failure) -> Failure {
+    fn add_resume_hint(&self, failure: Failure) -> Failure {
         if failure.exit != Exit::Unavailable {
             return failure;
         }

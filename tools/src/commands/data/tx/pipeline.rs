@@ -22,16 +22,16 @@ use crate::error::{Exit, Failure};
 use crate::output::describe;
 use crate::output::progress::Progress;
 use crate::rpc::signer::Signer;
-use crate::rpc::submit::{Fate, settle_as};
+use crate::rpc::submit::{Fate, submit_until_final_with};
 
 /// Maximum number of transactions sent and awaiting a response.
-const IN_FLIGHT: usize = 1024;
+const MAX_IN_FLIGHT: usize = 1024;
 /// Signing pauses while this many transactions are signed but not finished.
-const AHEAD: usize = 4096;
+const MAX_SIGNED_AHEAD: usize = 4096;
 /// Maximum number of transactions signed and saved in one batch.
-const BATCH: usize = 512;
+const SIGN_BATCH_SIZE: usize = 512;
 /// Maximum number of failures reported individually.
-const TOLD: usize = 5;
+const MAX_REPORTED_FAILURES: usize = 5;
 
 /// One transaction to send.
 pub(super) struct Parcel {
@@ -43,7 +43,7 @@ pub(super) struct Parcel {
 /// A transaction to send, signed or not.
 pub(super) enum Content {
     /// Operations that still have to be signed.
-    Wish(Vec<Operation>),
+    Unsigned(Vec<Operation>),
     /// A transaction that was signed earlier.
     Signed(SignedTransaction),
 }
@@ -84,7 +84,7 @@ type Key = (Namespace, Vec<u8>);
 struct Run<'d> {
     delivery: &'d mut Delivery,
     order: Order<Key, Labelled>,
-    flights: JoinSet<(Ticket, Labelled, Result<Fate, Failure>)>,
+    in_flight: JoinSet<(Ticket, Labelled, Result<Fate, Failure>)>,
     summary: Summary,
     failure: Option<Failure>,
 }
@@ -97,7 +97,7 @@ impl Delivery {
         S: Iterator<Item = Result<Parcel, Failure>> + Send + 'static,
     {
         let begun = Instant::now();
-        let (parcels, mut incoming) = mpsc::channel(BATCH);
+        let (parcels, mut incoming) = mpsc::channel(SIGN_BATCH_SIZE);
         let reader = tokio::task::spawn_blocking(move || {
             for parcel in source {
                 let last = parcel.is_err();
@@ -109,11 +109,11 @@ impl Delivery {
         let mut run = Run {
             delivery: self,
             order: Order::new(),
-            flights: JoinSet::new(),
+            in_flight: JoinSet::new(),
             summary: Summary::default(),
             failure: None,
         };
-        run.go(&mut incoming).await;
+        run.drive(&mut incoming).await;
         let (mut summary, failure) = (run.summary, run.failure);
         drop(incoming);
         let _ended = reader.await;
@@ -123,30 +123,30 @@ impl Delivery {
 }
 
 impl Run<'_> {
-    async fn go(&mut self, incoming: &mut mpsc::Receiver<Result<Parcel, Failure>>) {
+    async fn drive(&mut self, incoming: &mut mpsc::Receiver<Result<Parcel, Failure>>) {
         let mut more = true;
-        while (self.failure.is_none() && (more || self.order.len() > 0)) || !self.flights.is_empty() {
-            let hungry = more && self.failure.is_none() && self.order.len() < AHEAD;
+        while (self.failure.is_none() && (more || self.order.len() > 0)) || !self.in_flight.is_empty() {
+            let hungry = more && self.failure.is_none() && self.order.len() < MAX_SIGNED_AHEAD;
             let mut batch = Vec::new();
             tokio::select! {
-                Some(landed) = self.flights.join_next(), if !self.flights.is_empty() => {
-                    self.landed(landed);
-                    while let Some(landed) = self.flights.try_join_next() {
-                        self.landed(landed);
+                Some(landed) = self.in_flight.join_next(), if !self.in_flight.is_empty() => {
+                    self.on_task_finished(landed);
+                    while let Some(landed) = self.in_flight.try_join_next() {
+                        self.on_task_finished(landed);
                     }
                 }
-                count = incoming.recv_many(&mut batch, BATCH), if hungry => more = count > 0,
+                count = incoming.recv_many(&mut batch, SIGN_BATCH_SIZE), if hungry => more = count > 0,
                 else => {}
             }
-            if let Err(failure) = self.take_in(batch) {
+            if let Err(failure) = self.enqueue_batch(batch) {
                 self.failure.get_or_insert(failure);
             }
-            self.let_go();
+            self.send_ready();
         }
     }
 
     /// Signs and saves a batch in source order, and queues it for sending.
-    fn take_in(&mut self, batch: Vec<Result<Parcel, Failure>>) -> Result<(), Failure> {
+    fn enqueue_batch(&mut self, batch: Vec<Result<Parcel, Failure>>) -> Result<(), Failure> {
         let mut signed: Vec<Labelled> = Vec::with_capacity(batch.len());
         let mut made = Vec::new();
         let mut broken = None;
@@ -159,7 +159,7 @@ impl Run<'_> {
                 }) => signed.push((label, transaction, false)),
                 Ok(Parcel {
                     label,
-                    content: Content::Wish(operations),
+                    content: Content::Unsigned(operations),
                 }) => {
                     let transaction = self.delivery.signer.sign(operations, Vec::new())?;
                     made.push(transaction.clone());
@@ -183,21 +183,21 @@ impl Run<'_> {
     }
 
     /// Sends the transactions that are not blocked by an earlier one, up to [`MAX_IN_FLIGHT`].
-    fn let_go(&mut self) {
-        while self.failure.is_none() && self.flights.len() < IN_FLIGHT {
+    fn send_ready(&mut self) {
+        while self.failure.is_none() && self.in_flight.len() < MAX_IN_FLIGHT {
             let Some((ticket, (label, transaction, is_new))) = self.order.pop() else {
                 return;
             };
             self.summary.submitted = self.summary.submitted.saturating_add(1);
             let (client, wait) = (self.delivery.client.clone(), self.delivery.wait);
-            self.flights.spawn(async move {
-                let fate = settle_as(&client, &transaction, wait, is_new).await;
+            self.in_flight.spawn(async move {
+                let fate = submit_until_final_with(&client, &transaction, wait, is_new).await;
                 (ticket, (label, transaction, is_new), fate)
             });
         }
     }
 
-    fn landed(&mut self, landed: Result<(Ticket, Labelled, Result<Fate, Failure>), tokio::task::JoinError>) {
+    fn on_task_finished(&mut self, landed: Result<(Ticket, Labelled, Result<Fate, Failure>), tokio::task::JoinError>) {
         let (ticket, (label, transaction, _), fate) = match landed {
             Ok(landed) => landed,
             Err(error) => {
@@ -208,7 +208,7 @@ impl Run<'_> {
         };
         match fate {
             Ok(fate) => {
-                self.count(&label, &transaction.body().operations, &fate);
+                self.record_outcome(&label, &transaction.body().operations, &fate);
                 self.order.done(ticket);
                 self.delivery.progress.advance(1);
             }
@@ -219,7 +219,7 @@ impl Run<'_> {
         }
     }
 
-    fn count(&mut self, label: &str, operations: &[Operation], fate: &Fate) {
+    fn record_outcome(&mut self, label: &str, operations: &[Operation], fate: &Fate) {
         let summary = &mut self.summary;
         let (counter, reason) = match fate {
             Fate::Executed(receipt) => {
@@ -246,14 +246,14 @@ impl Run<'_> {
                 )
             }
             Fate::Rejected(rejection) => (&mut summary.failed, Some(describe::rejection(rejection, operations))),
-            Fate::Never => (
+            Fate::Expired => (
                 &mut summary.failed,
                 Some("it expired and will never be executed".to_owned()),
             ),
         };
         *counter = counter.saturating_add(1);
         if let Some(reason) = reason
-            && summary.reasons.len() < TOLD
+            && summary.reasons.len() < MAX_REPORTED_FAILURES
         {
             summary.reasons.push(format!("{label}: {reason}"));
         }
@@ -285,7 +285,7 @@ impl Summary {
     }
 
     /// Fails with exit code 6 if any transaction failed.
-    pub(super) fn verdict(&self) -> Result<(), Failure> {
+    pub(super) fn check(&self) -> Result<(), Failure> {
         if self.failed == 0 {
             return Ok(());
         }

@@ -13,14 +13,14 @@ use serde_json::json;
 
 use super::signed_file::Writer;
 use super::wait::{Wait, Waited};
-use super::{outcome_text, receipt_done, receipt_json, without_effect};
+use super::{outcome_text, require_applied, status_json, status_sentence};
 use crate::args::{Global, Identity};
 use crate::error::{Exit, Failure};
 use crate::output::format::{read_duration, time_text};
 use crate::output::{Output, describe};
 use crate::rpc::chain_time;
 use crate::rpc::signer::Signer;
-use crate::rpc::submit::{Fate, settle_as};
+use crate::rpc::submit::{Fate, submit_until_final_with};
 use crate::session::{SUBMIT_TIMEOUT, Session};
 
 /// Options shared by `tx put`, `tx delete` and `tx apply`.
@@ -58,23 +58,27 @@ impl Sending {
         let (id, fate, waited) = session.run(async {
             let (id, fate) = self.send(&session, global, output, operations).await?;
             let waited = match &fate {
-                Fate::Executed(receipt) => self.wait.block(&session, global, receipt.version.height).await?,
-                Fate::Rejected(_) | Fate::Never => Waited::NotAsked,
+                Fate::Executed(receipt) => {
+                    self.wait
+                        .wait_for_block(&session, global, receipt.version.height)
+                        .await?
+                }
+                Fate::Rejected(_) | Fate::Expired => Waited::NotRequested,
             };
             Ok((id, fate, waited))
         })?;
         match fate {
             Fate::Executed(receipt) => {
-                let (json, text) = (receipt_json(&receipt), outcome_text(&receipt, operations));
-                output.done(&waited.add_to(json), waited.text(text), receipt_done(&receipt))?;
-                without_effect(&receipt, operations)?;
-                waited.verdict()
+                let (json, text) = (status_json(&receipt), outcome_text(&receipt, operations));
+                output.done(&waited.add_to(json), waited.text(text), status_sentence(&receipt))?;
+                require_applied(&receipt, operations)?;
+                waited.check()
             }
             Fate::Rejected(rejection) => Err(Failure {
                 message: describe::rejection(&rejection, operations),
                 ..rejection.into()
             }),
-            Fate::Never => Err(Failure::new(
+            Fate::Expired => Err(Failure::new(
                 Exit::Rejected,
                 "expired",
                 format!("transaction {id} expired and will never be executed"),
@@ -140,12 +144,15 @@ impl Sending {
     ) -> Result<(TransactionId, Fate), Failure> {
         let (started, timeout) = (Instant::now(), global.timeout.unwrap_or(SUBMIT_TIMEOUT));
         let mut signer = Signer::new(session, self.expires_in);
-        let lookup_wait = timeout.checked_div(4).unwrap_or_default().min(chain_time::WAIT);
+        let lookup_wait = timeout
+            .checked_div(4)
+            .unwrap_or_default()
+            .min(chain_time::CHAIN_TIME_TIMEOUT);
         signer.follow_max_lifetime(session, lookup_wait).await;
         let wait = timeout.saturating_sub(started.elapsed());
         let send = async |signer: &Signer| {
             let transaction = self.sign(session, signer, operations)?;
-            let fate = settle_as(&session.client, &transaction, wait, true).await?;
+            let fate = submit_until_final_with(&session.client, &transaction, wait, true).await?;
             Ok::<_, Failure>((transaction, fate))
         };
         let (mut transaction, mut fate) = send(&signer).await?;

@@ -11,15 +11,15 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{TimeMs, TransactionId};
 use serde_json::json;
 
-use super::receipt_text;
 use super::signed_file::Reader;
+use super::status_text;
 use crate::args::{Global, Identity};
 use crate::error::{Exit, Failure};
 use crate::output::Output;
 use crate::output::format::time_text;
 use crate::rpc::origin::Origin;
 use crate::rpc::origin::fetch::Origins;
-use crate::session::{READ_TIMEOUT, Session, unexpected};
+use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// Show the status of a transaction: applied, failed, not executed but still possible, or no longer possible. Exits
 /// with 4 in the last two cases.
@@ -38,13 +38,13 @@ pub(crate) struct Show {
 impl Show {
     pub(super) fn run(&self, global: &Global, output: Output) -> Result<(), Failure> {
         let session = Session::open(global, &self.identity)?;
-        let (id, expires_at) = self.wanted(&session)?;
+        let (id, expires_at) = self.id_and_expiry(&session)?;
         let call = Call::Lookup { id, expires_at };
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
         let (answer, origin) = session.run(async {
             let answer = session.call(call, wait).await?;
             let origin = match &answer {
-                Answer::Executed(receipt) => Origins::new(&session, wait).of_receipt(receipt).await?,
+                Answer::Executed(receipt) => Origins::new(&session, wait).of_status(receipt).await?,
                 _ => None,
             };
             Ok((answer, origin))
@@ -64,7 +64,7 @@ impl Show {
                 format!("expired and is not in any block up to {height}: it will never be executed"),
             ),
             Answer::NotFound { height } => ("not_found", format!("is not in any block up to {height}")),
-            other => return Err(unexpected(&other)),
+            other => return Err(unexpected_response(&other)),
         };
         if output.is_json() {
             let none = serde_json::Value::Null;
@@ -81,7 +81,7 @@ impl Show {
         Err(Failure::new(Exit::NotFound, status, format!("transaction {id} {text}")).hint(hint))
     }
 
-    fn wanted(&self, session: &Session) -> Result<(TransactionId, Option<TimeMs>), Failure> {
+    fn id_and_expiry(&self, session: &Session) -> Result<(TransactionId, Option<TimeMs>), Failure> {
         if let Ok(id) = self.transaction.parse::<Hash>() {
             return Ok((TransactionId(id), self.expires_at));
         }
@@ -112,7 +112,7 @@ fn show_executed(receipt: &Receipt, origin: Option<&Origin>, output: Output) -> 
     let details = origin.map(|origin| origin.lines(receipt.outcome)).unwrap_or_default();
     output.data(
         &Origin::transaction_json(origin, receipt),
-        receipt_text(receipt) + &details,
+        status_text(receipt) + &details,
     )?;
     if origin.is_none() {
         output.note(format_args!(

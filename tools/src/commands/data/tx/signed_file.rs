@@ -77,7 +77,11 @@ impl Writer {
             path: path.to_owned(),
         };
         // The last line may be complete except for its newline.
-        writer.write(if reader.unended && !reader.torn { b"\n" } else { b"" })?;
+        writer.write(if reader.lacks_newline && !reader.torn {
+            b"\n"
+        } else {
+            b""
+        })?;
         Ok((writer, count))
     }
 
@@ -105,7 +109,7 @@ pub(super) struct Reader {
     /// The number of bytes read so far.
     bytes: u64,
     /// The last line read has no newline.
-    unended: bool,
+    lacks_newline: bool,
     /// The last line has no newline and is not a complete transaction.
     torn: bool,
 }
@@ -119,7 +123,7 @@ impl Reader {
             path: path.to_owned(),
             line: 0,
             bytes: 0,
-            unended: false,
+            lacks_newline: false,
             torn: false,
         };
         let header = reader.next_line()?.unwrap_or_default();
@@ -166,13 +170,13 @@ impl Reader {
             return Ok(None);
         }
         self.bytes = self.bytes.saturating_add(u64::try_from(read).unwrap_or(u64::MAX));
-        self.unended = bytes.pop_if(|last| *last == b'\n').is_none();
-        if self.unended && read >= MAX_LINE {
-            return Err(self.wrong("is longer than any signed transaction"));
+        self.lacks_newline = bytes.pop_if(|last| *last == b'\n').is_none();
+        if self.lacks_newline && read >= MAX_LINE {
+            return Err(self.format_error("is longer than any signed transaction"));
         }
         String::from_utf8(bytes)
             .map(Some)
-            .map_err(|_| self.wrong("is not text"))
+            .map_err(|_| self.format_error("is not text"))
     }
 
     /// Reads the next transaction. Returns `None` at the end of the file or at a torn last line.
@@ -180,15 +184,15 @@ impl Reader {
         let Some(line) = self.next_line()? else { return Ok(None) };
         match decode(&line) {
             Ok(transaction) => Ok(Some(transaction)),
-            Err(_) if self.unended => {
+            Err(_) if self.lacks_newline => {
                 self.torn = true;
                 Ok(None)
             }
-            Err(problem) => Err(self.wrong(&problem)),
+            Err(problem) => Err(self.format_error(&problem)),
         }
     }
 
-    fn wrong(&self, problem: &str) -> Failure {
+    fn format_error(&self, problem: &str) -> Failure {
         Failure::general(
             "format",
             format!("{}: line {} {problem}", self.path.display(), self.line),

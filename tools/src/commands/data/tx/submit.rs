@@ -11,14 +11,14 @@ use quipu_ledger::operation::Namespace;
 use super::pipeline::{Content, Delivery, Parcel};
 use super::signed_file::Reader;
 use super::wait::Wait;
-use super::{outcome_text, receipt_done, receipt_json, without_effect};
+use super::{outcome_text, require_applied, status_json, status_sentence};
 use crate::args::{Global, Identity};
 use crate::error::Failure;
 use crate::output::Output;
-use crate::output::format::with;
+use crate::output::format::with_fields;
 use crate::output::progress::Progress;
 use crate::rpc::signer::Signer;
-use crate::session::{BULK_TIMEOUT, READ_TIMEOUT, Session, unexpected};
+use crate::session::{BULK_TIMEOUT, READ_TIMEOUT, Session, unexpected_response};
 
 /// Send the signed transactions in a file. Transactions that were already executed have no further effect.
 #[derive(Args, Debug)]
@@ -51,9 +51,9 @@ impl Submit {
             let text = format!("{}: holds no transaction", self.file.display());
             return Err(Failure::general("empty", text));
         };
-        let source = Reader::open(&self.file, network)?.map(|transaction| transaction.map(signed));
+        let source = Reader::open(&self.file, network)?.map(|transaction| transaction.map(signed_item));
         let (summary, result, waited) = session.run(async {
-            let before = executed_before(&session, global.timeout).await?;
+            let before = current_executed_height(&session, global.timeout).await?;
             let mut delivery = Delivery {
                 client: session.client.clone(),
                 wait: global.timeout.unwrap_or(BULK_TIMEOUT),
@@ -63,14 +63,14 @@ impl Submit {
                 progress: Progress::new(output, "submitting", count),
             };
             let (summary, result) = delivery.run(source).await;
-            Ok((summary, result, self.wait.all(&session, global).await?))
+            Ok((summary, result, self.wait.wait_for_all(&session, global).await?))
         })?;
         if let (1, Some(receipt), Ok(())) = (count, summary.last, &result) {
-            let json = with(receipt_json(&receipt), [("already", (summary.already == 1).into())]);
+            let json = with_fields(status_json(&receipt), [("already", (summary.already == 1).into())]);
             let text = waited.text(outcome_text(&receipt, &last.body().operations));
-            output.done(&waited.add_to(json), text, receipt_done(&receipt))?;
-            without_effect(&receipt, &last.body().operations)?;
-            return waited.verdict();
+            output.done(&waited.add_to(json), text, status_sentence(&receipt))?;
+            require_applied(&receipt, &last.body().operations)?;
+            return waited.check();
         }
         output.done(
             &waited.add_to(summary.json()),
@@ -83,12 +83,12 @@ impl Submit {
                 "send the file again with `quipu tx submit {file}`; no transaction is executed twice"
             ))
         })?;
-        summary.verdict()?;
-        waited.verdict()
+        summary.check()?;
+        waited.check()
     }
 }
 
-fn signed(transaction: quipu_ledger::transaction::SignedTransaction) -> Parcel {
+fn signed_item(transaction: quipu_ledger::transaction::SignedTransaction) -> Parcel {
     Parcel {
         label: transaction.id().to_string(),
         content: Content::Signed(transaction),
@@ -97,7 +97,7 @@ fn signed(transaction: quipu_ledger::transaction::SignedTransaction) -> Parcel {
 
 /// The current executed height, from a linearizable read. Every transaction acknowledged so far is at or below it, and
 /// every transaction first sent later is above it.
-pub(super) async fn executed_before(session: &Session, timeout: Option<Duration>) -> Result<Height, Failure> {
+pub(super) async fn current_executed_height(session: &Session, timeout: Option<Duration>) -> Result<Height, Failure> {
     // The key is arbitrary: only the height in the response is used.
     let namespace = Namespace::new("default")?;
     let call = Call::Get {
@@ -111,6 +111,6 @@ pub(super) async fn executed_before(session: &Session, timeout: Option<Duration>
         .await?
     {
         Answer::Value { height, .. } => Ok(height),
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }

@@ -9,12 +9,12 @@ use quipu_client::protocol::{Answer, Call};
 use quipu_crypto::id::Height;
 use serde_json::{Value, json};
 
-use super::submit::executed_before;
+use super::submit::current_executed_height;
 use crate::args::Global;
 use crate::error::{Exit, Failure};
-use crate::output::format::with;
+use crate::output::format::with_fields;
 use crate::rpc::recoveries;
-use crate::session::{READ_TIMEOUT, Session, unexpected};
+use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 
 /// The confirmation level to wait for.
 #[derive(Args, Clone, Copy, Debug)]
@@ -40,7 +40,7 @@ enum Level {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Waited {
     /// Certification was not requested.
-    NotAsked,
+    NotRequested,
     /// Everything up to this height is certified.
     Certified {
         height: Height,
@@ -49,7 +49,7 @@ pub(super) enum Waited {
         recovered: Option<Height>,
     },
     /// This height is committed, but was not certified in time.
-    NotYet(Height),
+    TimedOut(Height),
 }
 
 impl Wait {
@@ -64,15 +64,20 @@ impl Wait {
     }
 
     /// Waits until the executed block at `height` reaches the requested level.
-    pub(super) async fn block(self, session: &Session, global: &Global, height: Height) -> Result<Waited, Failure> {
+    pub(super) async fn wait_for_block(
+        self,
+        session: &Session,
+        global: &Global,
+        height: Height,
+    ) -> Result<Waited, Failure> {
         if self.level == Level::Committed {
-            return Ok(Waited::NotAsked);
+            return Ok(Waited::NotRequested);
         }
         let (begun, wait) = (Instant::now(), global.timeout.unwrap_or(READ_TIMEOUT));
         loop {
             let left = wait.saturating_sub(begun.elapsed());
             if left.is_zero() {
-                return Ok(Waited::NotYet(height));
+                return Ok(Waited::TimedOut(height));
             }
             match session.call(Call::AwaitCertified { height }, left).await {
                 Ok(Answer::Certified { height: newest }) if newest >= height => {
@@ -81,50 +86,50 @@ impl Wait {
                     return Ok(Waited::Certified { height, recovered });
                 }
                 Ok(Answer::Certified { .. }) => {}
-                Ok(other) => return Err(unexpected(&other)),
+                Ok(other) => return Err(unexpected_response(&other)),
                 // No node is reachable, or the nodes are busy.
-                Err(failure) if failure.exit == Exit::Unavailable => tokio::time::sleep(PAUSE).await,
+                Err(failure) if failure.exit == Exit::Unavailable => tokio::time::sleep(RETRY_DELAY).await,
                 Err(failure) => return Err(failure),
             }
         }
     }
 
     /// Waits until all transactions acknowledged so far reach the requested level.
-    pub(super) async fn all(self, session: &Session, global: &Global) -> Result<Waited, Failure> {
+    pub(super) async fn wait_for_all(self, session: &Session, global: &Global) -> Result<Waited, Failure> {
         if self.level == Level::Committed {
-            return Ok(Waited::NotAsked);
+            return Ok(Waited::NotRequested);
         }
-        let last = executed_before(session, global.timeout).await?;
-        self.block(session, global, last).await
+        let last = current_executed_height(session, global.timeout).await?;
+        self.wait_for_block(session, global, last).await
     }
 }
 
 /// The height of the last forced recovery up to the block at `height`.
 async fn last_recovery(session: &Session, height: Height, wait: Duration) -> Result<Option<Height>, Failure> {
     let height = Some(height);
-    let (found, _) = crate::rpc::block::read(session.call(Call::Block { height }, wait).await?)?;
+    let (found, _) = crate::rpc::block::decode_block_response(session.call(Call::Block { height }, wait).await?)?;
     let Some(found) = found else { return Ok(None) };
-    let recoveries = recoveries::up_to(&session.client, found.block.header().membership, wait).await?;
+    let recoveries = recoveries::fetch_recoveries(&session.client, found.block.header().membership, wait).await?;
     Ok(recoveries.last().map(|last| last.height))
 }
 
 /// Delay before retrying while the nodes are unavailable.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Waited {
     /// Adds the certified height to the JSON output, if certification was requested.
     pub(super) fn add_to(self, answer: Value) -> Value {
         let (certified, recovered) = match self {
-            Self::NotAsked => return answer,
+            Self::NotRequested => return answer,
             Self::Certified { height, recovered } => (Some(height), recovered),
-            Self::NotYet(_) => (None, None),
+            Self::TimedOut(_) => (None, None),
         };
-        let answer = with(
+        let answer = with_fields(
             answer,
             [("certified", json!(certified.map(|height| height.to_string())))],
         );
         match recovered {
-            Some(height) => with(answer, [("recovered", json!(height.to_string()))]),
+            Some(height) => with_fields(answer, [("recovered", json!(height.to_string()))]),
             None => answer,
         }
     }
@@ -132,7 +137,7 @@ impl Waited {
     /// Appends the certified height to the text output, if there is one.
     pub(super) fn text(self, answer: String) -> String {
         match self {
-            Self::NotAsked | Self::NotYet(_) => answer,
+            Self::NotRequested | Self::TimedOut(_) => answer,
             Self::Certified { height, recovered } => {
                 let since = recovered.map(|height| format!(" (since the recovery in block {height})"));
                 format!("{answer}  certified up to {height}{}", since.unwrap_or_default())
@@ -141,8 +146,8 @@ impl Waited {
     }
 
     /// Fails with exit code 5 if the certificate did not arrive in time.
-    pub(super) fn verdict(self) -> Result<(), Failure> {
-        let Self::NotYet(height) = self else { return Ok(()) };
+    pub(super) fn check(self) -> Result<(), Failure> {
+        let Self::TimedOut(height) = self else { return Ok(()) };
         let text =
             format!("committed at height {height}, but not certified yet: timed out waiting for the certificate");
         Err(Failure::new(Exit::Unavailable, "not_certified", text).hint(
@@ -158,12 +163,12 @@ mod tests {
 
     #[test]
     fn what_is_committed_and_not_certified_in_time_is_told_as_both() {
-        let waited = Waited::NotYet(Height(7));
+        let waited = Waited::TimedOut(Height(7));
         assert_eq!(
             waited.add_to(json!({"status": "applied"})),
             json!({"status": "applied", "certified": null})
         );
-        let failure = waited.verdict().unwrap_err();
+        let failure = waited.check().unwrap_err();
         assert_eq!(
             (failure.exit, failure.code.as_ref()),
             (Exit::Unavailable, "not_certified")
@@ -173,6 +178,6 @@ mod tests {
             "{}",
             failure.message
         );
-        assert_eq!(Waited::NotAsked.add_to(json!({})), json!({}));
+        assert_eq!(Waited::NotRequested.add_to(json!({})), json!({}));
     }
 }

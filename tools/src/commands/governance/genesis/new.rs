@@ -57,7 +57,7 @@ impl New {
         let namespaces: Vec<_> = self
             .namespaces
             .iter()
-            .map(|text| namespace(text))
+            .map(|text| parse_namespace_option(text))
             .collect::<Result<_, _>>()?;
         let mut parameters = ceremony::default_parameters(files.len());
         if let Some(lifetime) = self.max_lifetime {
@@ -77,7 +77,7 @@ impl New {
         })?;
         document.write(&self.out)?;
         let network = genesis.network_id().to_string();
-        let missing = super::unsigned(&document);
+        let missing = super::missing_signers(&document);
         let json = json!({"network": network, "file": self.out, "missing": missing});
         output.data(&json, format!("{}: network {network}", self.out.display()))?;
         output.note(format_args!(
@@ -88,7 +88,7 @@ impl New {
     }
 }
 
-fn namespace(option: &str) -> Result<NamespaceRights, Failure> {
+fn parse_namespace_option(option: &str) -> Result<NamespaceRights, Failure> {
     let wrong = |problem: &dyn std::fmt::Display| {
         Failure::usage(format!("--namespace '{option}': {problem}")).hint("for example --namespace prices=role:writer")
     };

@@ -40,7 +40,7 @@ impl Organisation {
     pub(super) fn run(&self, output: Output) -> Result<(), Failure> {
         let mut file = OrganisationFile::new(&self.name, public_key(&self.administrator)?);
         for member in &self.members {
-            let (name, key, roles) = parts(member)?;
+            let (name, key, roles) = parse_member_option(member)?;
             file = file.with_member(name, public_key(key)?, &roles);
         }
         for (paths, role) in [(&self.nodes, NodeRole::Voter), (&self.learners, NodeRole::Learner)] {
@@ -74,7 +74,7 @@ impl Organisation {
 }
 
 /// Splits `NAME=KEY[:ROLE,ROLE]` into name, key and roles.
-fn parts(member: &str) -> Result<(&str, &str, Vec<&str>), Failure> {
+fn parse_member_option(member: &str) -> Result<(&str, &str, Vec<&str>), Failure> {
     let (name, rest) = member.split_once('=').ok_or_else(|| {
         Failure::usage(format!("--member '{member}' is not NAME=KEY or NAME=KEY:ROLE,ROLE"))
             .hint("for example --member clerk=clerk.key:writer")

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::error::Failure;
 use crate::output::Output;
-use crate::output::format::{time_text, with};
+use crate::output::format::{time_text, with_fields};
 use crate::output::json::membership_json;
 use crate::output::table::table;
 
@@ -31,7 +31,7 @@ impl Show {
             )
         })?;
         let network = genesis.network_id().to_string();
-        let unsigned = super::unsigned(&document);
+        let unsigned = super::missing_signers(&document);
         if output.is_json() {
             let fields = [
                 ("network", json!(network)),
@@ -41,7 +41,7 @@ impl Show {
                 ("block", json!(genesis.block().hash().to_string())),
                 ("unsigned", json!(unsigned)),
             ];
-            return output.line(with(membership_json(genesis.membership()), fields));
+            return output.line(with_fields(membership_json(genesis.membership()), fields));
         }
         let signed = if unsigned.is_empty() {
             "by all".to_owned()

@@ -36,7 +36,7 @@ impl MembersFile {
         for row in &mut reader {
             let row = row?;
             let line = row.line;
-            let refuse = |text: String| input.refuse(Problem::at(line, printable(&text)));
+            let refuse = |text: String| input.to_cli_error(Problem::at(line, printable(&text)));
             if rows.len() == MAX_MEMBERS {
                 return Err(refuse(format!("is one member too many: the limit is {MAX_MEMBERS}")));
             }
@@ -44,7 +44,7 @@ impl MembersFile {
         }
         if rows.is_empty() {
             let advice = "write a header such as name,key,roles and one row for each member";
-            return Err(input.refuse(Problem::whole("has no members").advise(advice)));
+            return Err(input.to_cli_error(Problem::whole("has no members").with_hint(advice)));
         }
         let findings = reader.findings().clone();
         Ok(Self { input, rows, findings })
@@ -72,7 +72,7 @@ impl MembersFile {
                 continue;
             }
             if let Some(text) = conflict(membership, &lines, &member) {
-                return Err(self.input.refuse(Problem::at(line, printable(&text))));
+                return Err(self.input.to_cli_error(Problem::at(line, printable(&text))));
             }
             lines.insert(member.key, line);
             membership.members.push(member);

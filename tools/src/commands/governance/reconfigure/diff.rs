@@ -11,7 +11,7 @@ use quipu_genesis::text::{write_grant, write_lifetime};
 use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation, Parameters};
 
 /// Returns one line per difference.
-pub(crate) fn difference(before: &Membership, after: &Membership) -> Vec<String> {
+pub(crate) fn diff_memberships(before: &Membership, after: &Membership) -> Vec<String> {
     let mut lines = Vec::new();
     compare(
         &mut lines,
@@ -126,7 +126,7 @@ fn describe_node(node: &Node) -> String {
     } = node;
     format!(
         "{name} of {organisation}, {} in slot {slot}, at {address}, key {key}",
-        role(node.role)
+        role_name(node.role)
     )
 }
 
@@ -134,7 +134,7 @@ fn changed_node(old: &Node, new: &Node) -> Vec<String> {
     let name = &old.name;
     let mut lines = Vec::new();
     if old.role != new.role {
-        lines.push(format!("node {name} becomes a {}", role(new.role)));
+        lines.push(format!("node {name} becomes a {}", role_name(new.role)));
     }
     if old.key != new.key {
         lines.push(format!("the key of node {name} becomes {}, was {}", new.key, old.key));
@@ -159,7 +159,7 @@ fn changed_node(old: &Node, new: &Node) -> Vec<String> {
 }
 
 /// The name of a role in output. Scripts depend on these names.
-pub(crate) const fn role(role: NodeRole) -> &'static str {
+pub(crate) const fn role_name(role: NodeRole) -> &'static str {
     match role {
         NodeRole::Voter => "voter",
         NodeRole::Learner => "learner",
@@ -219,7 +219,7 @@ mod tests {
     fn lines(edit: impl FnOnce(&mut Membership)) -> String {
         let mut after = membership();
         edit(&mut after);
-        let text = difference(&membership(), &after).join("\n");
+        let text = diff_memberships(&membership(), &after).join("\n");
         (1..=9).fold(text, |text, number| {
             text.replace(&key(number).to_string(), &format!("K{number}"))
         })

@@ -11,10 +11,10 @@ use quipu_ledger::recovery::SignedRecovery;
 use serde_json::{Value, json};
 
 use super::warnings::warnings;
-use super::{difference, printable};
+use super::{diff_memberships, printable};
 use crate::error::Failure;
 use crate::output::Output;
-use crate::output::format::with;
+use crate::output::format::with_fields;
 
 /// A request whose effects can be described as text.
 pub(crate) trait Told: Asked {
@@ -54,7 +54,10 @@ impl Summary {
     /// Prints the changes followed by `text`, and the warnings on standard error. In JSON, adds both lists to `json`.
     pub(crate) fn print(&self, output: Output, json: Value, text: &str) -> Result<(), Failure> {
         let fields = [("changes", json!(self.changes)), ("warnings", json!(self.warnings))];
-        output.data(&with(json, fields), format!("{}\n{text}", self.changes.join("\n")))?;
+        output.data(
+            &with_fields(json, fields),
+            format!("{}\n{text}", self.changes.join("\n")),
+        )?;
         for warning in &self.warnings {
             output.note(format_args!("warning: {warning}"));
         }
@@ -64,7 +67,7 @@ impl Summary {
 
 impl Told for SignedRequest {
     fn changes(&self, before: &Membership) -> Vec<String> {
-        difference(before, &self.request.membership)
+        diff_memberships(before, &self.request.membership)
     }
 
     fn warnings(&self, before: &Membership) -> Vec<String> {
@@ -95,7 +98,7 @@ impl Told for SignedRecovery {
                 asked.tip.height, asked.certified
             ),
         ];
-        lines.extend(difference(before, &after));
+        lines.extend(diff_memberships(before, &after));
         lines
     }
 
@@ -105,15 +108,18 @@ impl Told for SignedRecovery {
 }
 
 /// The human-readable lines at the top of a request file.
-pub(crate) fn words<T: Told>(request: &RequestFile<T>) -> Vec<String> {
+pub(crate) fn request_file_header<T: Told>(request: &RequestFile<T>) -> Vec<String> {
     let changes = request.signed.changes(request.membership());
     let changes = changes.iter().map(|line| format!("  {line}"));
-    let approved = format!("Approved by: {}", printable(&approved(&request.signed).join(", ")));
+    let approved = format!(
+        "Approved by: {}",
+        printable(&approving_organisations(&request.signed).join(", "))
+    );
     let first = "A request of the network's administrators. It".to_owned();
     [first].into_iter().chain(changes).chain([approved]).collect()
 }
 
 /// The organisations that have signed.
-pub(crate) fn approved(signed: &impl Asked) -> Vec<&str> {
+pub(crate) fn approving_organisations(signed: &impl Asked) -> Vec<&str> {
     signed.approvals().iter().map(|(name, _)| name.as_str()).collect()
 }

@@ -19,10 +19,10 @@ use crate::error::Failure;
 use crate::output::Output;
 use crate::output::progress::Progress;
 use crate::rpc::membership::InForce;
-use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, Session, unexpected};
+use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, Session, unexpected_response};
 
 /// Timeout of each membership or status request while a node is being chosen.
-const CHOICE_WAIT: Duration = Duration::from_secs(2);
+const NODE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Request a backup from a running node.
 #[derive(Args, Debug)]
@@ -42,23 +42,23 @@ impl Create {
         let session = Session::open_as(global, &identity, ADMINISTRATOR_KEY_FILE)?;
         let wait = global.timeout.unwrap_or(READ_TIMEOUT);
         session.run(async {
-            let (membership, client) = InForce::or_founders(&session, CHOICE_WAIT).await?;
+            let (membership, client) = InForce::read_or_genesis(&session, NODE_PROBE_TIMEOUT).await?;
             let made = async {
                 let slot = match &self.node {
-                    Some(name) => named(&membership, name)?,
-                    None => choose(&membership, &client, &session.key.public()).await?,
+                    Some(name) => find_node_slot(&membership, name)?,
+                    None => choose_node(&membership, &client, &session.key.public()).await?,
                 };
-                made_by(&client, slot, wait, output).await
+                await_backup(&client, slot, wait, output).await
             };
             let made = made.await;
             client.close().await;
-            tell(&made?, output)
+            print_backup(&made?, output)
         })
     }
 }
 
 /// Polls the node until its backup is complete.
-async fn made_by(client: &Client, slot: Slot, wait: Duration, output: Output) -> Result<BackupState, Failure> {
+async fn await_backup(client: &Client, slot: Slot, wait: Duration, output: Output) -> Result<BackupState, Failure> {
     let call = Call::Backup { id: random::bytes()? };
     let shown = Progress::new(output, "bytes", 0);
     loop {
@@ -70,12 +70,12 @@ async fn made_by(client: &Client, slot: Slot, wait: Duration, output: Output) ->
             }
             Answer::Backup(made) => return Ok(made),
             Answer::Unavailable(unavailable) => return Err(unavailable.into()),
-            answer => return Err(unexpected(&answer)),
+            answer => return Err(unexpected_response(&answer)),
         }
     }
 }
 
-fn named(membership: &Membership, name: &str) -> Result<Slot, Failure> {
+fn find_node_slot(membership: &Membership, name: &str) -> Result<Slot, Failure> {
     let mut nodes = membership.nodes.iter();
     let node = nodes.find(|node| node.name == name);
     node.map(|node| node.slot)
@@ -84,7 +84,7 @@ fn named(membership: &Membership, name: &str) -> Result<Slot, Failure> {
 
 /// Chooses a reachable node of the administrator's organisation. Prefers a follower, because the leader has the highest
 /// load.
-async fn choose(membership: &Membership, client: &Client, key: &PublicKey) -> Result<Slot, Failure> {
+async fn choose_node(membership: &Membership, client: &Client, key: &PublicKey) -> Result<Slot, Failure> {
     let ours = |name: &str| {
         membership
             .organisations
@@ -95,7 +95,7 @@ async fn choose(membership: &Membership, client: &Client, key: &PublicKey) -> Re
     let any = !membership.nodes.iter().any(|node| ours(&node.organisation));
     let mut last = Err(Failure::usage("this network has no nodes"));
     for node in membership.nodes.iter().filter(|node| any || ours(&node.organisation)) {
-        match client.call_node(node.slot, Call::Status, CHOICE_WAIT).await {
+        match client.call_node(node.slot, Call::Status, NODE_PROBE_TIMEOUT).await {
             Ok(Answer::Status(status)) if status.leader != Some(node.slot) => return Ok(node.slot),
             Ok(_) => last = Ok(node.slot),
             Err(error) => last = last.map_err(|_| error.into()),
@@ -104,7 +104,7 @@ async fn choose(membership: &Membership, client: &Client, key: &PublicKey) -> Re
     last
 }
 
-fn tell(state: &BackupState, output: Output) -> Result<(), Failure> {
+fn print_backup(state: &BackupState, output: Output) -> Result<(), Failure> {
     let BackupState::Made {
         dir,
         tip,

@@ -7,7 +7,7 @@ use clap::Args;
 use quipu_ledger::backup::{BackupError, Manifest};
 use quipu_node::backup::{RestoreError, Restored, restore};
 use quipu_node::config::PUBLIC_FILE;
-use quipu_node::config::node_dir::{Wish, listen_on};
+use quipu_node::config::node_dir::{Wish, default_listen_address};
 use serde_json::json;
 
 use crate::error::{Exit, Failure};
@@ -40,16 +40,19 @@ pub(crate) struct Restore {
 
 impl Restore {
     pub(super) fn run(&self, output: Output) -> Result<(), Failure> {
-        let listen = self.listen.or_else(|| listen_on(&self.address)).ok_or_else(|| {
-            Failure::usage(format!("--address {}: the port is missing", self.address))
-                .hint("give HOST:PORT, for example node1.example.org:7400")
-        })?;
+        let listen = self
+            .listen
+            .or_else(|| default_listen_address(&self.address))
+            .ok_or_else(|| {
+                Failure::usage(format!("--address {}: the port is missing", self.address))
+                    .hint("give HOST:PORT, for example node1.example.org:7400")
+            })?;
         let name = match &self.name {
             Some(name) => name.clone(),
             None => {
                 Manifest::read(&self.backup)
                     .map_err(RestoreError::from)
-                    .map_err(not_restored)?
+                    .map_err(restore_error)?
                     .node
             }
         };
@@ -65,10 +68,10 @@ impl Restore {
             shown.set(done, total);
         });
         drop(shown);
-        self.tell(&restored.map_err(not_restored)?, output)
+        self.print_result(&restored.map_err(restore_error)?, output)
     }
 
-    fn tell(&self, restored: &Restored, output: Output) -> Result<(), Failure> {
+    fn print_result(&self, restored: &Restored, output: Output) -> Result<(), Failure> {
         let Restored { public, manifest } = restored;
         let (dir, file) = (self.dir.display(), self.dir.join(PUBLIC_FILE));
         let tip = manifest.standing.tip;
@@ -96,7 +99,7 @@ impl Restore {
     }
 }
 
-fn not_restored(error: RestoreError) -> Failure {
+fn restore_error(error: RestoreError) -> Failure {
     match &error {
         RestoreError::WrongNetwork { .. }
         | RestoreError::Backup(

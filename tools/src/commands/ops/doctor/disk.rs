@@ -19,26 +19,26 @@ const WRITES: usize = 21;
 /// Size of each measured write.
 const WRITE_BYTES: usize = 4096;
 /// A median fsync latency above this gives a warning.
-const SLOW: Duration = Duration::from_millis(10);
+const SLOW_FSYNC: Duration = Duration::from_millis(10);
 /// Free space below this multiple of the configured minimum gives a warning.
-const SOON_FULL: u64 = 8;
+const LOW_SPACE_FACTOR: u64 = 8;
 
-pub(super) fn examine(prepared: &Prepared, running: bool) -> Vec<Finding> {
+pub(super) fn run_checks(prepared: &Prepared, running: bool) -> Vec<Finding> {
     let data = prepared.dir.join(DATA_DIR);
-    let mut findings = vec![store(&data, running)];
+    let mut findings = vec![check_store(&data, running)];
     match statvfs(&data) {
         Ok(answer) => {
             let free = answer.f_bavail.saturating_mul(answer.f_frsize);
-            findings.push(room(free >> 20, prepared.config.min_free() >> 20));
+            findings.push(check_free_space(free >> 20, prepared.config.min_free() >> 20));
         }
-        Err(error) => findings.push(Finding::wrong("room", error.to_string(), "check the disk")),
+        Err(error) => findings.push(Finding::failed("room", error.to_string(), "check the disk")),
     }
-    findings.extend(statfs(&data).ok().map(|answer| file_system(answer.f_type)));
-    findings.push(match measure(&prepared.dir) {
-        Ok(median) => writes(median),
+    findings.extend(statfs(&data).ok().map(|answer| check_file_system(answer.f_type)));
+    findings.push(match measure_fsync_latency(&prepared.dir) {
+        Ok(median) => check_fsync_latency(median),
         Err(error) => {
             let text = format!("cannot write a file in the node directory: {error}");
-            Finding::wrong(
+            Finding::failed(
                 "synced write",
                 text,
                 "make the user that runs the node the owner of its directory",
@@ -49,27 +49,27 @@ pub(super) fn examine(prepared: &Prepared, running: bool) -> Vec<Finding> {
 }
 
 /// Checks that the store can be opened. Skipped for a running node, which has it open.
-fn store(data: &Path, running: bool) -> Finding {
+fn check_store(data: &Path, running: bool) -> Finding {
     const CHECK: &str = "store";
     if running {
-        return Finding::fine(CHECK, "in use by the running node");
+        return Finding::passed(CHECK, "in use by the running node");
     }
     let opened = tempfile::tempdir().map(|scratch| Store::open_read_only(data, scratch.path()));
     match opened {
-        Ok(Ok(store)) => Finding::fine(
+        Ok(Ok(store)) => Finding::passed(
             CHECK,
             format!("ends with block {}; the node is stopped", store.tip().height),
         ),
         Ok(Err(OpenError::NoStore { .. })) => {
-            Finding::fine(CHECK, "does not exist yet; the node creates it on its first start")
+            Finding::passed(CHECK, "does not exist yet; the node creates it on its first start")
         }
-        Ok(Err(error)) if error.is_environmental() => Finding::wrong(CHECK, error.to_string(), ENVIRONMENT_HINT),
-        Ok(Err(error)) => Finding::wrong(
+        Ok(Err(error)) if error.is_environmental() => Finding::failed(CHECK, error.to_string(), ENVIRONMENT_HINT),
+        Ok(Err(error)) => Finding::failed(
             CHECK,
             error.to_string(),
             "run `quipu verify` on the directory for details of the corruption",
         ),
-        Err(error) => Finding::doubtful(
+        Err(error) => Finding::warning(
             CHECK,
             format!("not opened: {error}"),
             "check the directory for temporary files (TMPDIR)",
@@ -77,46 +77,46 @@ fn store(data: &Path, running: bool) -> Finding {
     }
 }
 
-fn room(free: u64, floor: u64) -> Finding {
+fn check_free_space(free: u64, floor: u64) -> Finding {
     const CHECK: &str = "room";
     let said = format!("{free} MiB are free; below {floor} MiB the node stops accepting blocks");
     if free < floor {
-        Finding::wrong(
+        Finding::failed(
             CHECK,
             said,
             "free up space: move backups elsewhere, or enable pruning under [history] in node.toml",
         )
-    } else if free < floor.saturating_mul(SOON_FULL) {
-        Finding::doubtful(CHECK, said, "free up space, or plan for a larger disk")
+    } else if free < floor.saturating_mul(LOW_SPACE_FACTOR) {
+        Finding::warning(CHECK, said, "free up space, or plan for a larger disk")
     } else {
-        Finding::fine(CHECK, said)
+        Finding::passed(CHECK, said)
     }
 }
 
 /// Warns about network and in-memory file systems. `kind` is a magic number from `linux/magic.h`.
-fn file_system(kind: i64) -> Finding {
+fn check_file_system(kind: i64) -> Finding {
     const CHECK: &str = "file system";
     let doubtful = match kind {
         0x6969 | 0xff53_4d42 | 0xfe53_4d42 => "is a network file system",
         0x0102_1994 | 0x8584_58f6 => "is in memory, so a reboot loses the data",
-        _ => return Finding::fine(CHECK, "on a local disk"),
+        _ => return Finding::passed(CHECK, "on a local disk"),
     };
     let advice = "put the node's directory on a local disk that honours fsync";
-    Finding::doubtful(CHECK, format!("it {doubtful}"), advice)
+    Finding::warning(CHECK, format!("it {doubtful}"), advice)
 }
 
-fn writes(median: Duration) -> Finding {
+fn check_fsync_latency(median: Duration) -> Finding {
     const CHECK: &str = "synced write";
     let said = format!("{:.2} ms for {WRITE_BYTES} bytes", median.as_secs_f64() * 1e3);
-    if median > SLOW {
+    if median > SLOW_FSYNC {
         let advice = "every transaction waits for an fsync: use a disk with power-loss protection";
-        return Finding::doubtful(CHECK, said, advice);
+        return Finding::warning(CHECK, said, advice);
     }
-    Finding::fine(CHECK, said)
+    Finding::passed(CHECK, said)
 }
 
 /// Measures the median latency of a synced write, using an unnamed temporary file in `dir`.
-fn measure(dir: &Path) -> io::Result<Duration> {
+fn measure_fsync_latency(dir: &Path) -> io::Result<Duration> {
     let mut file: File = tempfile::tempfile_in(dir)?;
     let mut times = Vec::new();
     for _ in 0..WRITES {
@@ -136,12 +136,16 @@ mod tests {
 
     #[test]
     fn a_disk_is_judged_by_room_kind_and_time() {
-        let verdicts = [300, 1_000, 100_000].map(|free| room(free, 400).verdict);
-        assert_eq!(verdicts, [Verdict::Wrong, Verdict::Doubtful, Verdict::Fine]);
-        assert_eq!(room(0, 0).verdict, Verdict::Fine, "the floor is switched off");
-        assert_eq!(file_system(0x6969).verdict, Verdict::Doubtful);
-        assert_eq!(file_system(0xef53).verdict, Verdict::Fine);
-        assert_eq!(writes(Duration::from_millis(20)).verdict, Verdict::Doubtful);
-        assert_eq!(writes(Duration::from_micros(300)).verdict, Verdict::Fine);
+        let verdicts = [300, 1_000, 100_000].map(|free| check_free_space(free, 400).verdict);
+        assert_eq!(verdicts, [Verdict::Failed, Verdict::Warning, Verdict::Passed]);
+        assert_eq!(
+            check_free_space(0, 0).verdict,
+            Verdict::Passed,
+            "the floor is switched off"
+        );
+        assert_eq!(check_file_system(0x6969).verdict, Verdict::Warning);
+        assert_eq!(check_file_system(0xef53).verdict, Verdict::Passed);
+        assert_eq!(check_fsync_latency(Duration::from_millis(20)).verdict, Verdict::Warning);
+        assert_eq!(check_fsync_latency(Duration::from_micros(300)).verdict, Verdict::Passed);
     }
 }

@@ -13,18 +13,18 @@ use super::Finding;
 /// Recommended open-file limit for a node, for SST files and connections.
 const FILES: u64 = 65_536;
 /// Memory that a node needs in addition to the cache and write buffers, in MiB: its queues and their working memory.
-const REST_MIB: u64 = 600;
+const OVERHEAD_MIB: u64 = 600;
 
 /// `lock` is the file in the node's directory that a running node holds a lock on.
-pub(super) fn examine(config: Option<&ConfigFile>, lock: &Path) -> Vec<Finding> {
-    let running = holder(lock).and_then(|process| fs::read_to_string(format!("/proc/{process}/limits")).ok());
+pub(super) fn run_checks(config: Option<&ConfigFile>, lock: &Path) -> Vec<Finding> {
+    let running = lock_holder(lock).and_then(|process| fs::read_to_string(format!("/proc/{process}/limits")).ok());
     let mut findings = vec![match running {
-        Some(limits) => files("the running node", open_files(&limits)),
-        None => files("a process started from this shell", getrlimit(Resource::Nofile).maximum),
+        Some(limits) => check_open_files("the running node", parse_open_file_limit(&limits)),
+        None => check_open_files("a process started from this shell", getrlimit(Resource::Nofile).maximum),
     }];
     if let (Some(config), Some(there)) = (config, memory_mib()) {
         let wanted = config.memory.cache_mib.saturating_add(config.memory.write_buffers_mib);
-        findings.push(memory(there, u64::try_from(wanted).unwrap_or(u64::MAX)));
+        findings.push(check_memory(there, u64::try_from(wanted).unwrap_or(u64::MAX)));
     }
     if let Some((config, dir)) = config.zip(lock.parent()) {
         let listeners = [
@@ -35,25 +35,25 @@ pub(super) fn examine(config: Option<&ConfigFile>, lock: &Path) -> Vec<Finding> 
             listeners
                 .into_iter()
                 .flatten()
-                .filter_map(|tls| exposed_key(&dir.join(&tls.key))),
+                .filter_map(|tls| check_key_permissions(&dir.join(&tls.key))),
         );
     }
     findings
 }
 
 /// Warns if other users have access to a TLS key. This does not stop the node from running.
-fn exposed_key(path: &Path) -> Option<Finding> {
+fn check_key_permissions(path: &Path) -> Option<Finding> {
     let mode = fs::metadata(path).ok()?.mode() & 0o7777;
     let path = path.display();
     (!key_file::is_private_mode(mode)).then(|| {
         let said = format!("{path} is accessible to other users (mode {mode:04o})");
-        Finding::doubtful("TLS key", said, format!("run: chmod 640 {path}"))
+        Finding::warning("TLS key", said, format!("run: chmod 640 {path}"))
     })
 }
 
 /// Finds the process that holds the lock in `/proc/locks`, whose lines are `1: FLOCK ADVISORY WRITE PID
 /// MAJOR:MINOR:INODE 0 EOF`.
-fn holder(lock: &Path) -> Option<u32> {
+fn lock_holder(lock: &Path) -> Option<u32> {
     // Some file systems report a different device number than `/proc/locks`, so match on the inode and the process
     // name.
     let inode = format!(":{}", fs::metadata(lock).ok()?.ino());
@@ -72,33 +72,33 @@ fn holder(lock: &Path) -> Option<u32> {
 
 /// Reads the hard open-file limit, which a node raises its soft limit to, from `/proc/PID/limits`. `None` means
 /// unlimited.
-fn open_files(limits: &str) -> Option<u64> {
+fn parse_open_file_limit(limits: &str) -> Option<u64> {
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     line.split_whitespace().nth(1)?.parse().ok()
 }
 
 /// Checks the open-file limit `most` of the process `who`. `None` means unlimited.
-fn files(who: &str, most: Option<u64>) -> Finding {
+fn check_open_files(who: &str, most: Option<u64>) -> Finding {
     const CHECK: &str = "open files";
     match most {
-        Some(most) if most < FILES => Finding::doubtful(
+        Some(most) if most < FILES => Finding::warning(
             CHECK,
             format!("{who} may open {most} files; a node should be allowed {FILES}"),
             "the packaged systemd unit sets the limit; otherwise raise it with `ulimit -Hn` or in limits.conf",
         ),
-        _ => Finding::fine(CHECK, format!("{who} may open at least {FILES} files")),
+        _ => Finding::passed(CHECK, format!("{who} may open at least {FILES} files")),
     }
 }
 
-fn memory(there: u64, configured: u64) -> Finding {
+fn check_memory(there: u64, configured: u64) -> Finding {
     const CHECK: &str = "memory";
-    let wanted = configured.saturating_add(REST_MIB);
+    let wanted = configured.saturating_add(OVERHEAD_MIB);
     let said = format!("{there} MiB; the node may use up to {wanted} MiB");
     if there < wanted {
         let advice = "lower cache_mib and write_buffers_mib under [memory] in node.toml, or add memory";
-        return Finding::doubtful(CHECK, said, advice);
+        return Finding::warning(CHECK, said, advice);
     }
-    Finding::fine(CHECK, said)
+    Finding::passed(CHECK, said)
 }
 
 /// Total memory of the machine, from `/proc/meminfo`.
@@ -116,21 +116,21 @@ mod tests {
 
     #[test]
     fn too_little_is_doubtful_and_enough_is_fine() {
-        assert_eq!(files("it", Some(1024)).verdict, Verdict::Doubtful);
-        assert_eq!(files("it", Some(FILES)).verdict, Verdict::Fine);
-        assert_eq!(files("it", None).verdict, Verdict::Fine);
-        assert_eq!(memory(800, 256).verdict, Verdict::Doubtful);
-        assert_eq!(memory(900, 256).verdict, Verdict::Fine);
+        assert_eq!(check_open_files("it", Some(1024)).verdict, Verdict::Warning);
+        assert_eq!(check_open_files("it", Some(FILES)).verdict, Verdict::Passed);
+        assert_eq!(check_open_files("it", None).verdict, Verdict::Passed);
+        assert_eq!(check_memory(800, 256).verdict, Verdict::Warning);
+        assert_eq!(check_memory(900, 256).verdict, Verdict::Passed);
     }
 
     #[test]
     fn who_holds_a_lock_is_judged_by_its_own_limits() {
         let lock = tempfile::NamedTempFile::new().unwrap();
-        assert_eq!(holder(lock.path()), None);
+        assert_eq!(lock_holder(lock.path()), None);
         lock.as_file().lock().unwrap();
-        let held = holder(lock.path()).unwrap();
+        let held = lock_holder(lock.path()).unwrap();
         assert_eq!(held, std::process::id());
         let limits = fs::read_to_string(format!("/proc/{held}/limits")).unwrap();
-        assert_eq!(open_files(&limits), getrlimit(Resource::Nofile).maximum);
+        assert_eq!(parse_open_file_limit(&limits), getrlimit(Resource::Nofile).maximum);
     }
 }

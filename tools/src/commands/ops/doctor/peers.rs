@@ -20,11 +20,11 @@ use crate::rpc::membership::InForce;
 use crate::session::{block_on, endpoints};
 
 /// Timeout of each request to a node.
-const ASK: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Clock skew that gives a warning.
-const OFF_MS: i64 = 500;
+const SKEW_WARNING_MS: i64 = 500;
 /// Clock skew at which a node no longer campaigns for leadership.
-const WRONG_MS: i64 = 2_500;
+const SKEW_LIMIT_MS: i64 = 2_500;
 
 /// The result of querying one node.
 struct Told {
@@ -33,14 +33,18 @@ struct Told {
     answer: Result<(NodeStatus, Duration, Option<i64>), ClientError>,
 }
 
-pub(super) fn examine(prepared: &Prepared, passphrase: Option<&str>, running: bool) -> Result<Vec<Finding>, Failure> {
+pub(super) fn run_checks(
+    prepared: &Prepared,
+    passphrase: Option<&str>,
+    running: bool,
+) -> Result<Vec<Finding>, Failure> {
     let key = key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?;
     let (contacts, settings) = (&prepared.config.contacts, ClientSettings::default);
     let (told, chain_time) = block_on(async {
         let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
         let any = Client::for_network(network, &key, settings())?;
         any.resolve_names().await;
-        let (membership, client) = match InForce::read(&any, ASK).await {
+        let (membership, client) = match InForce::read(&any, REQUEST_TIMEOUT).await {
             Ok(InForce { membership, .. }) => {
                 let client = Client::with_contacts(endpoints(&membership), contacts, &key, settings())?;
                 client.resolve_names().await;
@@ -48,9 +52,13 @@ pub(super) fn examine(prepared: &Prepared, passphrase: Option<&str>, running: bo
             }
             Err(_) => (prepared.genesis.membership().clone(), any.clone()),
         };
-        let told = ask_all(&client, &membership).await;
+        let told = probe_all(&client, &membership).await;
         let is_reachable = told.iter().any(|told| told.answer.is_ok());
-        let chain_time = if is_reachable { any.chain_time(ASK).await } else { None };
+        let chain_time = if is_reachable {
+            any.chain_time(REQUEST_TIMEOUT).await
+        } else {
+            None
+        };
         client.close().await;
         any.close().await;
         Ok((told, chain_time))
@@ -58,22 +66,22 @@ pub(super) fn examine(prepared: &Prepared, passphrase: Option<&str>, running: bo
     let (own, others): (Vec<Told>, Vec<Told>) = told
         .into_iter()
         .partition(|told| is_own(&told.node, prepared.incarnation));
-    let mut findings: Vec<Finding> = own.iter().map(|own| itself(own, running)).collect();
+    let mut findings: Vec<Finding> = own.iter().map(|own| check_local_node(own, running)).collect();
     if own.is_empty() {
         let advice = "have the administrators add it with `quipu node add` and its node.pub.toml; it waits until then";
-        findings.push(Finding::doubtful(
+        findings.push(Finding::warning(
             "membership",
             "the network does not list this node",
             advice,
         ));
     }
-    findings.extend(others.iter().map(peer));
+    findings.extend(others.iter().map(check_peer));
     if !others.is_empty() {
         let ahead = others.iter().filter_map(|told| told.answer.as_ref().ok()?.2);
-        findings.push(clocks(ahead.collect()));
+        findings.push(check_clock_skew(ahead.collect()));
     }
-    findings.extend(chain_time.and_then(chain_ahead));
-    findings.extend(versions(&own, &others));
+    findings.extend(chain_time.and_then(check_chain_time));
+    findings.extend(check_versions(&own, &others));
     Ok(findings)
 }
 
@@ -81,11 +89,11 @@ fn is_own(node: &Node, incarnation: Incarnation) -> bool {
     node.incarnation == incarnation
 }
 
-async fn ask_all(client: &Client, membership: &Membership) -> Vec<Told> {
+async fn probe_all(client: &Client, membership: &Membership) -> Vec<Told> {
     let asked = membership.nodes.iter().map(|node| {
         let (client, node) = (client.clone(), node.clone());
         tokio::spawn(async move {
-            let answer = ask(&client, &node).await;
+            let answer = probe_node(&client, &node).await;
             Told { node, answer }
         })
     });
@@ -97,18 +105,18 @@ async fn ask_all(client: &Client, membership: &Membership) -> Vec<Told> {
     told
 }
 
-async fn ask(client: &Client, node: &Node) -> Result<(NodeStatus, Duration, Option<i64>), ClientError> {
+async fn probe_node(client: &Client, node: &Node) -> Result<(NodeStatus, Duration, Option<i64>), ClientError> {
     let strange = |answer: Answer| ClientError::Protocol {
         node: node.name.clone(),
         detail: format!("{answer:?}").chars().take(80).collect(),
     };
-    let status = match client.call_node(node.slot, Call::Status, ASK).await? {
+    let status = match client.call_node(node.slot, Call::Status, REQUEST_TIMEOUT).await? {
         Answer::Status(status) => *status,
         answer => return Err(strange(answer)),
     };
     // The first request has opened the connection, so this measures the round trip without the handshake.
     let (asked, before) = (Instant::now(), clock::wall());
-    let measures = client.call_node(node.slot, Call::Measures, ASK).await;
+    let measures = client.call_node(node.slot, Call::Measures, REQUEST_TIMEOUT).await;
     let took = asked.elapsed();
     let ahead = match measures {
         Ok(Answer::Measures(measures)) => ahead_ms(before.get(), took, &measures),
@@ -125,17 +133,17 @@ fn ahead_ms(before: u64, took: Duration, measures: &Measures) -> Option<i64> {
 }
 
 /// Checks the status of the local node.
-fn itself(told: &Told, running: bool) -> Finding {
+fn check_local_node(told: &Told, running: bool) -> Finding {
     const CHECK: &str = "this node";
     match &told.answer {
-        Ok((status, ..)) if status.disk.full => Finding::wrong(
+        Ok((status, ..)) if status.disk.full => Finding::failed(
             CHECK,
             "is running, but accepts no blocks: its disk is full",
             "free up space on its disk",
         ),
         Ok((status, ..)) if status.leader.is_none() => {
             let advice = "a majority of the voters must be running and able to reach each other";
-            Finding::wrong(
+            Finding::failed(
                 CHECK,
                 format!("is running as {}, but knows no leader", status.role),
                 advice,
@@ -146,13 +154,13 @@ fn itself(told: &Told, running: bool) -> Finding {
                 "{} runs as {}, executed to block {}",
                 status.name, status.role, status.executed.height
             );
-            Finding::fine(CHECK, text)
+            Finding::passed(CHECK, text)
         }
         Err(error) if running => {
             let text = format!("is running, but does not respond at {}: {error}", told.node.address);
-            Finding::wrong(CHECK, text, "check its log; the other nodes also use this UDP address")
+            Finding::failed(CHECK, text, "check its log; the other nodes also use this UDP address")
         }
-        Err(_) => Finding::doubtful(
+        Err(_) => Finding::warning(
             CHECK,
             "is not running",
             "start it: systemctl start quipu-node, or quipu-node run",
@@ -160,7 +168,7 @@ fn itself(told: &Told, running: bool) -> Finding {
     }
 }
 
-fn peer(told: &Told) -> Finding {
+fn check_peer(told: &Told) -> Finding {
     const CHECK: &str = "peer";
     let Node { name, address, .. } = &told.node;
     match &told.answer {
@@ -170,11 +178,11 @@ fn peer(told: &Told) -> Finding {
                 status.role,
                 took.as_secs_f64() * 1e3
             );
-            Finding::fine(CHECK, text)
+            Finding::passed(CHECK, text)
         }
         Err(ClientError::Refused { code, .. }) => {
             let advice = "this node's key is not in the network's membership; see `quipu node list`";
-            Finding::wrong(
+            Finding::failed(
                 CHECK,
                 format!("{name} at {address} refuses this node: {}", code.meaning()),
                 advice,
@@ -183,37 +191,37 @@ fn peer(told: &Told) -> Finding {
         Err(error) => {
             let advice = "check that it is running, that its name resolves here, and that its UDP port is open in both \
                  directions";
-            Finding::doubtful(CHECK, format!("{name} at {address} does not answer: {error}"), advice)
+            Finding::warning(CHECK, format!("{name} at {address} does not answer: {error}"), advice)
         }
     }
 }
 
 /// Checks the median skew, so that one peer with a wrong clock does not count against this node.
-fn clocks(mut ahead: Vec<i64>) -> Finding {
+fn check_clock_skew(mut ahead: Vec<i64>) -> Finding {
     const CHECK: &str = "clock";
     ahead.sort_unstable();
     let Some(off) = ahead.get(ahead.len() / 2).copied() else {
         let advice = "run a time synchronisation service; `timedatectl` shows whether one is active";
-        return Finding::doubtful(CHECK, "no other node reported its time", advice);
+        return Finding::warning(CHECK, "no other node reported its time", advice);
     };
     let side = if off < 0 { "behind" } else { "ahead of" };
     let said = format!("{} ms {side} the other nodes' clocks", off.unsigned_abs());
     let advice = "synchronise the clock with a time service (chrony, systemd-timesyncd)";
     match off.saturating_abs() {
-        far if far >= WRONG_MS => {
-            Finding::wrong(CHECK, format!("{said}: the node does not stand for election"), advice)
+        far if far >= SKEW_LIMIT_MS => {
+            Finding::failed(CHECK, format!("{said}: the node does not stand for election"), advice)
         }
-        far if far >= OFF_MS => Finding::doubtful(CHECK, said, advice),
-        _ => Finding::fine(CHECK, said),
+        far if far >= SKEW_WARNING_MS => Finding::warning(CHECK, said, advice),
+        _ => Finding::passed(CHECK, said),
     }
 }
 
 /// Reports a chain whose time is ahead of this machine's clock.
-fn chain_ahead(time: TimeMs) -> Option<Finding> {
+fn check_chain_time(time: TimeMs) -> Option<Finding> {
     let ahead_ms = time.since(clock::wall());
     (ahead_ms > CHAIN_AHEAD_WARNING_MS).then(|| {
         let (time, seconds) = (time_text(time), ahead_ms / 1_000);
-        Finding::wrong(
+        Finding::failed(
             "chain time",
             format!("the last block is dated {time}, {seconds} s ahead of this machine's clock"),
             "correct every node's clock; then see \"Clocks\" in docs/deployment.md",
@@ -222,7 +230,7 @@ fn chain_ahead(time: TimeMs) -> Option<Finding> {
 }
 
 /// Warns if the nodes run different versions.
-fn versions(own: &[Told], others: &[Told]) -> Option<Finding> {
+fn check_versions(own: &[Told], others: &[Told]) -> Option<Finding> {
     let told = own.iter().chain(others);
     let running = told.filter_map(|told| told.answer.as_ref().ok());
     let mut versions: Vec<&str> = running.map(|(status, ..)| status.version.as_str()).collect();
@@ -230,7 +238,7 @@ fn versions(own: &[Told], others: &[Told]) -> Option<Finding> {
     versions.dedup();
     (versions.len() > 1).then(|| {
         let text = format!("the nodes run {}", versions.join(" and "));
-        Finding::doubtful("versions", text, "finish the rolling upgrade; see docs/operating.md")
+        Finding::warning("versions", text, "finish the rolling upgrade; see docs/operating.md")
     })
 }
 
@@ -241,10 +249,10 @@ mod tests {
 
     #[test]
     fn a_clock_is_judged_by_the_median_of_the_others() {
-        let verdict = |ahead: &[i64]| clocks(ahead.to_vec()).verdict;
-        assert_eq!(verdict(&[]), Verdict::Doubtful);
-        assert_eq!(verdict(&[90_000, 3, -2]), Verdict::Fine);
-        assert_eq!(verdict(&[600, 700, 0]), Verdict::Doubtful);
-        assert_eq!(verdict(&[-90_000, -80_000, 1]), Verdict::Wrong);
+        let verdict = |ahead: &[i64]| check_clock_skew(ahead.to_vec()).verdict;
+        assert_eq!(verdict(&[]), Verdict::Warning);
+        assert_eq!(verdict(&[90_000, 3, -2]), Verdict::Passed);
+        assert_eq!(verdict(&[600, 700, 0]), Verdict::Warning);
+        assert_eq!(verdict(&[-90_000, -80_000, 1]), Verdict::Failed);
     }
 }

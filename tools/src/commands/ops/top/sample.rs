@@ -17,9 +17,9 @@ use crate::rpc::membership::InForce;
 use crate::session::Session;
 
 /// Timeout of each request to a node.
-const ASK: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of throughput samples kept for the chart.
-pub(super) const REMEMBERED: usize = 240;
+pub(super) const RATE_HISTORY_LEN: usize = 240;
 
 /// Everything that one screen shows.
 #[derive(Clone, Debug, Default)]
@@ -37,7 +37,7 @@ pub(super) struct View {
 pub(super) struct NodeView {
     pub(super) name: String,
     pub(super) status: Option<NodeStatus>,
-    pub(super) since: Option<Since>,
+    pub(super) activity: Option<Since>,
 }
 
 /// A node's activity since the previous poll.
@@ -48,7 +48,7 @@ pub(super) struct Since {
     /// The p50 and p99 latency of transactions submitted to this node, from receipt to response, in microseconds.
     pub(super) latency: Option<(u64, u64)>,
     /// CPU usage in percent of one core.
-    pub(super) processor: u64,
+    pub(super) cpu_percent: u64,
     /// Resident memory in bytes.
     pub(super) memory: u64,
 }
@@ -57,8 +57,8 @@ pub(super) struct Since {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct StageView {
     pub(super) name: String,
-    pub(super) waited: Option<(u64, u64)>,
-    pub(super) took: Option<(u64, u64)>,
+    pub(super) queue_time: Option<(u64, u64)>,
+    pub(super) service_time: Option<(u64, u64)>,
 }
 
 /// Polls the nodes and keeps their previous metrics.
@@ -66,29 +66,29 @@ pub(super) struct Watcher {
     network: String,
     client: Client,
     membership: Membership,
-    before: HashMap<Slot, (Instant, Measures)>,
+    previous: HashMap<Slot, (Instant, Measures)>,
     rates: VecDeque<u64>,
 }
 
 impl Watcher {
     pub(super) async fn new(session: &Session) -> Result<Self, Failure> {
-        let (membership, client) = InForce::or_founders(session, ASK).await?;
+        let (membership, client) = InForce::read_or_genesis(session, REQUEST_TIMEOUT).await?;
         Ok(Self {
             network: session.genesis.network_id().to_string(),
             client,
             membership,
-            before: HashMap::new(),
+            previous: HashMap::new(),
             rates: VecDeque::new(),
         })
     }
 
     /// Polls all nodes concurrently.
-    pub(super) async fn look(&mut self) -> View {
+    pub(super) async fn sample(&mut self) -> View {
         let asked = self.membership.nodes.iter().map(|node| {
             let (client, slot) = (self.client.clone(), node.slot);
             tokio::spawn(async move {
-                let status = client.call_node(slot, Call::Status, ASK);
-                let measures = client.call_node(slot, Call::Measures, ASK);
+                let status = client.call_node(slot, Call::Status, REQUEST_TIMEOUT);
+                let measures = client.call_node(slot, Call::Measures, REQUEST_TIMEOUT);
                 tokio::join!(status, measures)
             })
         });
@@ -104,24 +104,24 @@ impl Watcher {
                     view.status = Some(*status);
                 }
                 if let Ok(Answer::Measures(now)) = measures {
-                    let then = self.before.insert(node.slot, (Instant::now(), (*now).clone()));
+                    let then = self.previous.insert(node.slot, (Instant::now(), (*now).clone()));
                     // If CPU time has decreased, the node has restarted and its counters are not comparable.
                     let then = then.filter(|(_, then)| then.usage.user_ms <= now.usage.user_ms);
                     if let Some((when, then)) = then {
-                        view.since = Some(since(&then, &now, when.elapsed()));
+                        view.activity = Some(activity_between(&then, &now, when.elapsed()));
                         if let Some(status) = view.status.as_ref().filter(|status| status.leader == Some(status.slot))
                             && status.term >= leads
                         {
-                            (stages, leads) = (stages_since(&then, &now), status.term);
+                            (stages, leads) = (stages_between(&then, &now), status.term);
                         }
                     }
                 }
             }
             nodes.push(view);
         }
-        let rates = nodes.iter().filter_map(|node| Some(node.since?.rate));
+        let rates = nodes.iter().filter_map(|node| Some(node.activity?.rate));
         self.rates.push_back(rates.max().unwrap_or(0));
-        while self.rates.len() > REMEMBERED {
+        while self.rates.len() > RATE_HISTORY_LEN {
             self.rates.pop_front();
         }
         View {
@@ -141,7 +141,7 @@ fn quantiles(times: &TimesRead) -> Option<(u64, u64)> {
     (times.count > 0).then(|| (times.quantile(0.5), times.quantile(0.99)))
 }
 
-pub(super) fn since(then: &Measures, now: &Measures, elapsed: Duration) -> Since {
+pub(super) fn activity_between(then: &Measures, now: &Measures, elapsed: Duration) -> Since {
     let ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
     let service = |name| {
         let (then, now) = (stage(then, name)?, stage(now, name)?);
@@ -152,7 +152,7 @@ pub(super) fn since(then: &Measures, now: &Measures, elapsed: Duration) -> Since
     Since {
         rate: executed.saturating_mul(1_000).checked_div(ms).unwrap_or(0),
         latency: service("node").and_then(|times| quantiles(&times)),
-        processor: used(now)
+        cpu_percent: used(now)
             .saturating_sub(used(then))
             .saturating_mul(100)
             .checked_div(ms)
@@ -161,7 +161,7 @@ pub(super) fn since(then: &Measures, now: &Measures, elapsed: Duration) -> Since
     }
 }
 
-fn stages_since(then: &Measures, now: &Measures) -> Vec<StageView> {
+fn stages_between(then: &Measures, now: &Measures) -> Vec<StageView> {
     let both = now
         .stages
         .as_slice()
@@ -169,27 +169,27 @@ fn stages_since(then: &Measures, now: &Measures) -> Vec<StageView> {
         .filter_map(|now| Some((stage(then, &now.name)?, now)));
     let views = both.map(|(then, now)| StageView {
         name: now.name.clone(),
-        waited: quantiles(&now.queue.since(&then.queue)),
-        took: quantiles(&now.service.since(&then.service)),
+        queue_time: quantiles(&now.queue.since(&then.queue)),
+        service_time: quantiles(&now.service.since(&then.service)),
     });
     views
-        .filter(|view| view.waited.is_some() || view.took.is_some())
+        .filter(|view| view.queue_time.is_some() || view.service_time.is_some())
         .collect()
 }
 
 impl View {
     /// The highest height that any node has executed.
-    pub(super) fn highest(&self) -> u64 {
+    pub(super) fn max_executed_height(&self) -> u64 {
         let heights = self.nodes.iter().filter_map(|node| node.status.as_ref());
         heights.map(|status| status.executed.height.get()).max().unwrap_or(0)
     }
 
     pub(super) fn json(&self) -> Value {
-        let highest = self.highest();
+        let highest = self.max_executed_height();
         let nodes = self.nodes.iter().map(|node| {
             let status = node.status.as_ref();
             let of = |field: fn(&NodeStatus) -> String| status.map(field);
-            let latency = node.since.and_then(|since| since.latency);
+            let latency = node.activity.and_then(|since| since.latency);
             json!({
                 "name": node.name,
                 "role": of(|status| status.role.clone()),
@@ -198,10 +198,10 @@ impl View {
                 "behind": status.map(|status| highest.saturating_sub(status.executed.height.get()).to_string()),
                 "certified": of(|status| status.certified.to_string()),
                 "waiting": of(|status| status.waiting.to_string()),
-                "rate": node.since.map(|since| since.rate),
+                "rate": node.activity.map(|since| since.rate),
                 "latency_us": latency.map(|(p50, p99)| json!({"p50": p50, "p99": p99})),
-                "processor_percent": node.since.map(|since| since.processor),
-                "memory": node.since.map(|since| since.memory.to_string()),
+                "processor_percent": node.activity.map(|since| since.cpu_percent),
+                "memory": node.activity.map(|since| since.memory.to_string()),
             })
         });
         json!({"network": self.network, "nodes": nodes.collect::<Vec<_>>()})

@@ -12,9 +12,9 @@ use super::sample::{NodeView, View};
 /// Width of the text output in columns.
 const WIDTH: u16 = 118;
 /// Height of the throughput chart in lines.
-const CHART: u16 = 4;
+const CHART_HEIGHT: u16 = 4;
 
-const NODES: [(&str, u16); 12] = [
+const NODE_COLUMNS: [(&str, u16); 12] = [
     ("node", 16),
     ("role", 11),
     ("term", 6),
@@ -28,7 +28,7 @@ const NODES: [(&str, u16); 12] = [
     ("cpu", 6),
     ("memory", 9),
 ];
-const STAGES: [(&str, u16); 5] = [
+const STAGE_COLUMNS: [(&str, u16); 5] = [
     ("stage", 16),
     ("waits p50", 10),
     ("p99", 10),
@@ -43,14 +43,14 @@ pub(super) fn draw(view: &View, area: Rect, buffer: &mut Buffer) {
         Constraint::Length(2),
         Constraint::Length(nodes),
         Constraint::Length(1),
-        Constraint::Length(CHART),
+        Constraint::Length(CHART_HEIGHT),
         Constraint::Length(1),
         Constraint::Min(0),
     ];
     let [head, table, _, chart, _, stages] = Layout::vertical(parts).areas(area);
     title(view).render(head, buffer);
-    let highest = view.highest();
-    columns(&NODES, view.nodes.iter().map(|node| row(node, highest))).render(table, buffer);
+    let highest = view.max_executed_height();
+    columns(&NODE_COLUMNS, view.nodes.iter().map(|node| row(node, highest))).render(table, buffer);
     let skipped = view.rates.len().saturating_sub(usize::from(chart.width));
     let rates: Vec<u64> = view.rates.iter().copied().skip(skipped).collect();
     Sparkline::default()
@@ -58,10 +58,10 @@ pub(super) fn draw(view: &View, area: Rect, buffer: &mut Buffer) {
         .style(Style::new().fg(Color::Green))
         .render(chart, buffer);
     let rows = view.stages.iter().map(|stage| {
-        let (waited, took) = (times(stage.waited), times(stage.took));
+        let (waited, took) = (format_quantiles(stage.queue_time), format_quantiles(stage.service_time));
         Row::new([stage.name.clone(), waited.0, waited.1, took.0, took.1])
     });
-    columns(&STAGES, rows).render(stages, buffer);
+    columns(&STAGE_COLUMNS, rows).render(stages, buffer);
 }
 
 /// Renders `view` as plain text, without empty lines.
@@ -106,8 +106,8 @@ fn columns<'a>(columns: &[(&'static str, u16)], rows: impl Iterator<Item = Row<'
 fn row(node: &NodeView, highest: u64) -> Row<'static> {
     let of = |field: &dyn Fn(&NodeStatus) -> String| node.status.as_ref().map_or_else(|| "-".to_owned(), field);
     let since =
-        |field: &dyn Fn(&super::sample::Since) -> String| node.since.as_ref().map_or_else(|| "-".to_owned(), field);
-    let (half, most) = times(node.since.and_then(|since| since.latency));
+        |field: &dyn Fn(&super::sample::Since) -> String| node.activity.as_ref().map_or_else(|| "-".to_owned(), field);
+    let (half, most) = format_quantiles(node.activity.and_then(|since| since.latency));
     let role = node
         .status
         .as_ref()
@@ -130,21 +130,21 @@ fn row(node: &NodeView, highest: u64) -> Row<'static> {
         of(&|status| status.waiting.to_string()),
         half,
         most,
-        since(&|since| format!("{} %", since.processor)),
+        since(&|since| format!("{} %", since.cpu_percent)),
         since(&|since| format!("{} MiB", since.memory >> 20)),
     ];
     Row::new(cells).style(Style::new().fg(colour))
 }
 
-fn times(times: Option<(u64, u64)>) -> (String, String) {
+fn format_quantiles(times: Option<(u64, u64)>) -> (String, String) {
     times.map_or_else(
         || ("-".to_owned(), "-".to_owned()),
-        |(half, most)| (time(half), time(most)),
+        |(half, most)| (format_micros(half), format_micros(most)),
     )
 }
 
 /// Formats microseconds with about three significant digits and a unit.
-fn time(micros: u64) -> String {
+fn format_micros(micros: u64) -> String {
     match micros {
         0..1_000 => format!("{micros} us"),
         1_000..100_000 => format!("{}.{} ms", micros / 1_000, (micros / 100) % 10),
@@ -184,13 +184,13 @@ mod tests {
         let since = Since {
             rate: 1_200,
             latency,
-            processor: 87,
+            cpu_percent: 87,
             memory: 300 << 20,
         };
         NodeView {
             name: status.name.clone(),
             status: Some(status),
-            since: Some(since),
+            activity: Some(since),
         }
     }
 
@@ -202,8 +202,8 @@ mod tests {
         };
         let stage = StageView {
             name: "log".to_owned(),
-            waited: Some((80, 1_500)),
-            took: Some((120_000, 20_000_000)),
+            queue_time: Some((80, 1_500)),
+            service_time: Some((120_000, 20_000_000)),
         };
         let view = View {
             network: "0123456789abcdef0123".to_owned(),

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use quipu_ledger::display::in_line;
+use quipu_ledger::display::escape_inline;
 use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_OPERATIONS};
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
 use serde::Deserialize;
@@ -67,7 +67,7 @@ fn explain(error: &serde_json::Error, operation: Option<usize>, text: &str) -> S
         .map(|index| format!("operation {index}, "))
         .unwrap_or_default();
     let place = format!("{operation}line {line}, column {}", column.max(1));
-    let problem = in_line(problem.as_bytes());
+    let problem = escape_inline(problem.as_bytes());
     if error.classify() == Category::Data {
         return format!("{place}: {problem}");
     }

@@ -6,7 +6,7 @@ use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
 use serde_json::{Value, json};
 
 use super::{EXAMPLE, file};
-use crate::output::format::{bytes_json, version_json, with};
+use crate::output::format::{bytes_json, version_json, with_fields};
 
 fn parse(bytes: impl AsRef<[u8]>) -> Result<Vec<Operation>, String> {
     file::parse(bytes.as_ref(), &Namespace::new("other").unwrap())
@@ -31,7 +31,7 @@ fn operation() -> impl Strategy<Value = (Operation, Value)> {
             };
             let (condition, field) = match kind {
                 0 => {
-                    let json = with(common, [("value", bytes_json(&value))]);
+                    let json = with_fields(common, [("value", bytes_json(&value))]);
                     return (Operation::Put { namespace, key, value }, json);
                 }
                 1 => return (Operation::Delete { namespace, key }, common),
@@ -51,7 +51,7 @@ fn operation() -> impl Strategy<Value = (Operation, Value)> {
                     key,
                     condition,
                 },
-                with(common, [field]),
+                with_fields(common, [field]),
             )
         },
     )

@@ -66,7 +66,7 @@ impl Entries {
         let (key, trimmed) = row.key(&self.key)?;
         if key.is_empty() {
             let text = format!("has an empty key: the field {} is empty", quoted(&self.key));
-            return Err(Problem::at(line, text).advise(format!("fill it in, or pass --skip-lines {line}")));
+            return Err(Problem::at(line, text).with_hint(format!("fill it in, or pass --skip-lines {line}")));
         }
         if key.len() > MAX_KEY_BYTES {
             let (field, length) = (quoted(&self.key), key.len());
@@ -93,6 +93,6 @@ impl Iterator for Entries {
 
     fn next(&mut self) -> Option<Self::Item> {
         let row = self.rows.next()?;
-        Some(row.and_then(|row| self.entry(row).map_err(|problem| self.input.refuse(problem))))
+        Some(row.and_then(|row| self.entry(row).map_err(|problem| self.input.to_cli_error(problem))))
     }
 }

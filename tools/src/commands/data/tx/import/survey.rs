@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::entries::{Entries, Entry};
 use crate::error::Failure;
-use crate::output::format::{bytes_json, with};
+use crate::output::format::{bytes_json, with_fields};
 use crate::records::{Findings, Input, Problem, quoted};
 use crate::rpc::chain_time;
 
@@ -45,7 +45,7 @@ impl Survey {
         let (mut first_repeat, mut first_rounded) = (None, None);
         for entry in entries.by_ref() {
             let entry = entry?;
-            check_size(&entry, namespace).map_err(|problem| input.refuse(problem))?;
+            check_size(&entry, namespace).map_err(|problem| input.to_cli_error(problem))?;
             records = records.saturating_add(1);
             let example = || {
                 format!(
@@ -69,7 +69,7 @@ impl Survey {
             last.push_back(entry);
         }
         if records == 0 {
-            return Err(input.refuse(Problem::whole("holds no records")));
+            return Err(input.to_cli_error(Problem::whole("holds no records")));
         }
         input.check_unchanged()?;
         let (mut findings, distinct_keys) = (entries.rows.findings().clone(), keys.len());
@@ -103,7 +103,7 @@ impl Survey {
             ("notes", json!(self.findings.notes())),
             ("warnings", json!(self.findings.warnings())),
         ];
-        with(object, fields)
+        with_fields(object, fields)
     }
 
     pub(super) fn json(&self) -> Value {
@@ -151,7 +151,7 @@ impl Survey {
 }
 
 fn shortened(bytes: &[u8]) -> String {
-    let mut text = display::in_line(bytes);
+    let mut text = display::escape_inline(bytes);
     if let Some((end, _)) = text.char_indices().nth(SHOWN_CHARS) {
         text.replace_range(end.., "...");
     }
@@ -175,7 +175,7 @@ fn check_size(entry: &Entry, namespace: &Namespace) -> Result<(), Problem> {
     let length = codec::encode(&body).len().saturating_add(SIGNATURE_BYTES);
     if length > MAX_TRANSACTION_BYTES {
         let text = format!("makes a transaction of {length} bytes; at most {MAX_TRANSACTION_BYTES} are allowed");
-        return Err(Problem::at(entry.line, text).advise("shorten the record, or store one field with --value"));
+        return Err(Problem::at(entry.line, text).with_hint("shorten the record, or store one field with --value"));
     }
     Ok(())
 }
