@@ -1,4 +1,5 @@
-//! Adds to the daemon what is not Rust code: the explorer's files, the processor check, and RocksDB's allocator.
+//! Build script of the daemon: embeds the explorer's files, links the CPU feature check, and makes RocksDB use
+//! mimalloc.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -35,13 +36,15 @@ fn link_cpu_check() {
         .compile("quipu_cpu_check");
 }
 
-/// Lets RocksDB allocate where the daemon does, by replacing C++'s `new` and `delete`.
+/// Makes RocksDB use the daemon's allocator, mimalloc, by replacing the C++ operators `new` and `delete`.
 ///
-/// Blocks of the cache and write buffers are made by one thread and freed by another; each of the system's heaps then
-/// grows to its own peak, breaks up, and gets slow. The forms for arrays, with a size and without exceptions call the
-/// two below (ISO C++, `[new.delete]`); those with an alignment stay a pair of their own. RocksDB must not be built
-/// with `ROCKSDB_MALLOC_USABLE_SIZE`, which asks the system about what `new` gave; `librocksdb-sys` does not set it.
-/// Without memory, `new` then aborts as Rust does, instead of throwing.
+/// Block cache entries and write buffers are allocated by one thread and freed by another. With the system allocator,
+/// each arena then grows to its own peak, fragments and slows down.
+///
+/// The array, sized and `nothrow` forms call the two operators replaced here (ISO C++, `[new.delete]`). The aligned
+/// forms are not replaced and remain a matching pair. RocksDB must not be built with `ROCKSDB_MALLOC_USABLE_SIZE`,
+/// which passes pointers from `new` to the system allocator; `librocksdb-sys` does not set it. If memory runs out,
+/// `new` aborts, as Rust does, instead of throwing.
 fn share_allocator() {
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
     let built_elsewhere = env::var_os("ROCKSDB_LIB_DIR").is_some();
@@ -55,7 +58,7 @@ fn share_allocator() {
     }
 }
 
-/// Every file in `explorer/`, with its bytes, becomes a part of the program.
+/// Generates `explorer.rs`, a list that embeds the name and contents of every file in `explorer/`.
 fn list_explorer() -> io::Result<()> {
     println!("cargo::rerun-if-changed=explorer");
     let folder = Path::new(&env::var("CARGO_MANIFEST_DIR").map_err(io::Error::other)?).join("explorer");
@@ -73,7 +76,8 @@ fn list_explorer() -> io::Result<()> {
     names.sort_unstable();
     let mut list = String::from("&[\n");
     for name in names {
-        // Where the folder is, the compiler is asked: another checkout may build here later, and finds this list.
+        // Resolve the directory at compile time: another checkout may share the target directory and reuse this
+        // generated file.
         let path = format!(r#"concat!(env!("CARGO_MANIFEST_DIR"), "/explorer/", {name:?})"#);
         writeln!(list, "    ({name:?}, include_bytes!({path})),").map_err(io::Error::other)?;
     }

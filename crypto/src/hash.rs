@@ -1,7 +1,7 @@
-//! Keeps the one hash function, BLAKE3-256 in derive-key mode, and the list of all its context strings.
+//! Domain-separated hashing with BLAKE3-256 in derive-key mode.
 //!
-//! Invariant: each use has a context of its own ([`Context`]), so equal bytes hashed for two uses never collide.
-//! Source: BLAKE3 specification, section 2.3 (`derive_key`). Leaves trees to `merkle` and `lattice`.
+//! Every use of the hash function has its own [`Context`], so the same bytes hashed for two purposes give unrelated
+//! hashes. See the BLAKE3 specification, section 2.3 (`derive_key`).
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,77 +13,77 @@ use serde::{Deserialize, Serialize};
 /// Length of a hash in bytes.
 pub const HASH_LENGTH: usize = 32;
 
-/// What a hash is for. The string is part of the format: changing one letter is a new format.
+/// The purpose of a hash, used for domain separation. The context strings are part of the format and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Context {
-    /// Id of a transaction: its body's bytes.
+    /// A transaction id: the hash of the encoded transaction body.
     Transaction,
-    /// Hash of a block: its header's bytes. The proposer signs it.
+    /// A block hash: the hash of the encoded header. The proposer signs it.
     Header,
-    /// Root of a block's items bound to their count.
+    /// The Merkle root of a block's items, bound to the item count.
     BodyRoot,
     /// Merkle leaf: a transaction (body and signature) in a block's body.
     TransactionLeaf,
-    /// Merkle leaf: a signed vote in the body of an opening block.
+    /// Merkle leaf: a signed vote in the body of an opening block (a leader's first block of a term).
     VoteLeaf,
     /// Merkle leaf: the record in the body of a membership block.
     MembershipLeaf,
-    /// Merkle leaf: the voters of that record, beside it.
+    /// Merkle leaf: the voter list of a membership record, which is a separate leaf next to the record.
     VotersLeaf,
     /// Merkle leaf: the hash of an earlier block under `chain_root`.
     ChainLeaf,
-    /// Root of the earlier blocks bound to their count.
+    /// The Merkle root of all earlier block hashes, bound to their count.
     ChainRoot,
     /// Merkle leaf: the result of a transaction.
     ResultLeaf,
-    /// One link of the results chain.
+    /// One link of the hash chain over transaction results.
     ResultsChain,
     /// An inner node of any Merkle tree.
     MerkleNode,
     /// The root of the empty Merkle tree.
     MerkleEmpty,
-    /// Expansion of one state entry into a lattice element.
+    /// The expansion of one state entry into an LtHash element.
     StateElement,
-    /// Digest of the lattice accumulator.
+    /// The state digest: the hash of the LtHash accumulator.
     StateDigest,
-    /// A value of the state, as the state journal and the state digest name it.
+    /// The hash of a stored value, as used in the authenticated state journal and the state digest.
     StateValue,
     /// Merkle leaf: an entry of the state journal.
     JournalLeaf,
-    /// Merkle leaf: which entries of a piece of the state journal are current.
+    /// Merkle leaf: the bitmap that marks which entries in one subtree of the state journal are current.
     JournalBits,
-    /// The state journal as a whole: its size and its two roots.
+    /// The state root: the hash of the state journal's size and its two Merkle roots.
     StateRoot,
-    /// Hash of an `executed` quadruple, as acknowledgements carry it.
+    /// The hash of an execution commitment (a header's `executed` field), as sent in acknowledgements.
     Executed,
-    /// A vote that a node signs.
+    /// The message that a node signs to vote in an election.
     Vote,
-    /// A statement of durable storage that a voter signs for a commit certificate.
+    /// The message that a voter signs for a commit certificate, stating that it has stored a block durably.
     Commit,
-    /// Digest of a commit certificate, as headers carry it.
+    /// The digest of a commit certificate, as stored in block headers.
     Certificate,
-    /// Network id: the genesis in canonical form.
+    /// The network id: the hash of the canonical genesis.
     Network,
-    /// What an organisation signs in the ceremony.
+    /// The message that an organisation signs to approve a genesis.
     GenesisApproval,
-    /// What an administrator signs to ask for a change of membership.
+    /// The message that an administrator signs to request a membership change.
     MembershipRequest,
-    /// What an administrator signs to have a network go on that has lost its quorum.
+    /// The message that an administrator signs to request a forced recovery after quorum loss.
     RecoveryRequest,
-    /// Checksum of a slot of a node's watermark file.
+    /// The checksum of one record in a node's watermark file.
     Watermark,
-    /// A file of a backup, as its manifest names it.
+    /// The hash of a backup file, as listed in the backup manifest.
     BackupFile,
-    /// The end of a backup's manifest: all lines before it.
+    /// The checksum at the end of a backup manifest, which covers all preceding lines.
     BackupManifest,
-    /// A chunk of a state image.
+    /// The hash of a snapshot chunk.
     SnapshotChunk,
-    /// Where a chunk of a state image ends: drawn from the key of each record.
+    /// The hash of a record's key that decides whether a snapshot chunk ends at that record.
     SnapshotCut,
-    /// What a node signs of a state image that it offers.
+    /// The message that a node signs to offer a snapshot.
     SnapshotManifest,
-    /// Random factors of a batch verification. Used in memory only, no part of the format.
+    /// The random coefficients of batch signature verification. Used only in memory; not part of the format.
     BatchCoefficients,
 }
 
@@ -173,24 +173,25 @@ impl Context {
 pub struct Hash([u8; HASH_LENGTH]);
 
 impl Hash {
-    /// Thirty-two zero bytes: what stands before the first block, and where nothing is named yet.
+    /// The all-zero hash, a placeholder for "none", such as the parent of block 0.
     pub const ZERO: Self = Self([0; HASH_LENGTH]);
 
-    /// Takes the bytes as they are.
+    /// Wraps raw hash bytes without hashing them.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; HASH_LENGTH]) -> Self {
         Self(bytes)
     }
 
-    /// The bytes.
+    /// Returns the raw bytes of the hash.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; HASH_LENGTH] {
         &self.0
     }
 
-    /// The hash of `parts`, one after the other, under `context`.
+    /// Hashes the concatenation of `parts` under `context`.
     ///
-    /// The parts are not separated: give at most one of variable length, or encode lengths yourself.
+    /// No separators are inserted. To keep the input unambiguous, pass at most one variable-length part or encode the
+    /// lengths yourself.
     #[must_use]
     pub fn of(context: Context, parts: &[&[u8]]) -> Self {
         let mut hasher = Hasher::new(context);
@@ -213,9 +214,9 @@ impl fmt::Debug for Hash {
     }
 }
 
-/// A text that is not 64 lower-case hex digits.
+/// The error returned when parsing a hash from a string that is not 64 lower-case hex digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a hash is 64 lower-case hex digits")]
+#[error("a hash must be 64 lower-case hex digits")]
 pub struct InvalidHash;
 
 impl FromStr for Hash {
@@ -231,16 +232,17 @@ impl FromStr for Hash {
     }
 }
 
-/// The hash of every context string, made once: it is half the cost of hashing a short message.
+/// The precomputed hash of each context string. Computing it on every call would double the cost of hashing a short
+/// message.
 static CONTEXT_KEYS: LazyLock<[ContextKey; Context::ALL.len()]> =
     LazyLock::new(|| Context::ALL.map(|context| hash_derive_key_context(context.string())));
 
-/// Hashes a stream of bytes under one context.
+/// An incremental hasher for one [`Context`].
 #[derive(Clone, Debug)]
 pub struct Hasher(blake3::Hasher);
 
 impl Hasher {
-    /// An empty stream under `context`.
+    /// Creates a hasher for `context`.
     #[must_use]
     pub fn new(context: Context) -> Self {
         match CONTEXT_KEYS.get(context as usize) {
@@ -253,23 +255,23 @@ impl Hasher {
         Self(blake3::Hasher::new_derive_key(context))
     }
 
-    /// Appends `bytes` to the stream.
+    /// Appends `bytes` to the input.
     pub fn update(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.update(bytes);
         self
     }
 
-    /// The 32-byte hash of the stream so far.
+    /// Returns the 32-byte hash of the input so far.
     #[must_use]
     pub fn finish(&self) -> Hash {
         Hash(*self.0.finalize().as_bytes())
     }
 
-    /// Fills `out` with extended output of the stream so far (BLAKE3 specification, section 2.6).
+    /// Fills `out` with the extended output (XOF) of the input so far. See the BLAKE3 specification, section 2.6.
     pub fn finish_into(&self, out: &mut [u8]) {
         self.0.finalize_xof().fill(out);
     }
-    /// Extended output of the stream so far, to be read piece by piece.
+    /// Returns a reader over the extended output (XOF) of the input so far.
     pub(crate) fn finish_xof(&self) -> blake3::OutputReader {
         self.0.finalize_xof()
     }

@@ -1,8 +1,9 @@
-//! Keeps Ed25519 keys: the secret one that signs, and the public one that names a member, a node or an administrator.
+//! Ed25519 key pairs for members, nodes and administrators.
 //!
-//! Invariants: a secret key is wiped from memory when dropped and never shown; a [`PublicKey`] is 32 bytes of which
-//! nothing is known (decoding it cannot fail, so it cannot split replicas), until [`PublicKey::check_enrolment`].
-//! Sources: RFC 8032 (keys), RFC 8410 (their DER forms). Leaves files to `key_file`, verification to `signature`.
+//! A [`SecretKey`] is zeroed when dropped and is never printed. A [`PublicKey`] is any 32 bytes: decoding cannot fail,
+//! so replicas cannot disagree about it. Call [`PublicKey::check_enrolment`] before adding a key to the membership.
+//!
+//! See RFC 8032 for the keys and RFC 8410 for their DER encodings.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,84 +22,89 @@ pub const KEY_LENGTH: usize = 32;
 /// Length of a public key as SubjectPublicKeyInfo in bytes.
 pub const SPKI_LENGTH: usize = 44;
 
-/// What stands before the 32 bytes of a public key in a SubjectPublicKeyInfo (RFC 8410, section 4).
+/// The DER bytes that precede the 32-byte public key in a SubjectPublicKeyInfo (RFC 8410, section 4).
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// What stands before the 32 bytes of the seed in a PKCS#8 version 1 document (RFC 8410, section 7).
+/// The DER bytes that precede the 32-byte seed in a PKCS#8 version 1 document (RFC 8410, section 7).
 const PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// Why a key was not made or not accepted.
+/// An error from generating, parsing or validating a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyError {
-    /// The text is not a key.
-    #[error("a public key is 64 lower-case hex digits")]
+    /// The string is not 64 lower-case hex digits.
+    #[error("a public key must be 64 lower-case hex digits")]
     NotHex,
-    /// The bytes are no point of the curve, or not the one encoding of their point.
-    #[error("these 32 bytes are not an Ed25519 public key; copy the key again from where it was made")]
+    /// The bytes are not the canonical encoding of a curve point.
+    #[error("these 32 bytes are not an Ed25519 public key; check that the key was copied correctly")]
     NotAPoint,
-    /// The point has small order: anyone can make signatures for it.
-    #[error("this public key is of small order, so anyone could sign for it; have its owner make a new key")]
-    SmallOrder,
-    /// The point has a part of small order: no honest generator makes such a key.
+    /// The point has small order, so anyone can forge signatures for it.
     #[error(
-        "this public key is not in the prime-order group, so no honest tool made it; have its owner make a new one"
+        "this public key is of small order, so anyone can forge its signatures; ask its owner to generate a new key"
+    )]
+    SmallOrder,
+    /// The point has a small-order component. A correct key generator never produces such a key.
+    #[error(
+        "this public key is not in the prime-order group, so it was not generated correctly; ask its owner \
+             for a new key"
     )]
     MixedOrder,
-    /// No randomness for a new key.
+    /// The operating system's random number generator failed.
     #[error(transparent)]
     Random(#[from] RandomError),
 }
 
-/// An Ed25519 secret key. Wiped from memory when dropped; `Debug` shows its public half only.
+/// An Ed25519 secret key. It is zeroed when dropped, and `Debug` prints only the public key.
 #[derive(Clone)]
 pub struct SecretKey(SigningKey);
 
 impl SecretKey {
-    /// A new key from the operating system's randomness.
+    /// Generates a key with the operating system's random number generator.
     ///
     /// # Errors
-    /// [`KeyError::Random`] if there is none.
+    /// Returns [`KeyError::Random`] if the generator fails.
     pub fn generate() -> Result<Self, KeyError> {
         let seed = Zeroizing::new(random::bytes::<KEY_LENGTH>()?);
         Ok(Self(SigningKey::from_bytes(&seed)))
     }
 
-    /// The key of a known seed (RFC 8032 calls it the private key). For tests, and for seeds kept elsewhere.
+    /// Derives the key from a seed, which RFC 8032 calls the private key. Use it in tests and for externally stored
+    /// seeds.
     #[must_use]
     pub fn from_seed(seed: [u8; KEY_LENGTH]) -> Self {
         let seed = Zeroizing::new(seed);
         Self(SigningKey::from_bytes(&seed))
     }
 
-    /// The public half.
+    /// Returns the corresponding public key.
     #[must_use]
     pub fn public(&self) -> PublicKey {
         PublicKey(self.0.verifying_key().to_bytes())
     }
 
-    /// Signs the 32 bytes of `message` (RFC 8032, section 5.1.6: deterministic, no randomness).
+    /// Signs the 32 bytes of `message`. Signing is deterministic (RFC 8032, section 5.1.6).
     ///
-    /// The context is in the hash: take one that [`Hash::of`] made under the context of this very use.
+    /// This method adds no domain separation. Compute `message` with [`Hash::of`] and the context for this kind of
+    /// signature.
     #[must_use]
     pub fn sign(&self, message: &Hash) -> Signature {
         self.sign_bytes(message.as_bytes())
     }
 
-    /// Signs any bytes: what RFC 8032 describes, and its vectors test.
+    /// Signs a message of any length, as RFC 8032 specifies and its test vectors require.
     pub(crate) fn sign_bytes(&self, message: &[u8]) -> Signature {
         Signature::from_bytes(self.0.sign(message).to_bytes())
     }
 
-    /// The key as PKCS#8 version 1 in DER, 48 bytes, as rustls takes it. Wiped when dropped.
+    /// Returns the key as a 48-byte PKCS#8 version 1 document in DER, for rustls. The buffer is zeroed when dropped.
     #[must_use]
     pub fn to_pkcs8_der(&self) -> Zeroizing<Vec<u8>> {
         Zeroizing::new([PKCS8_PREFIX.as_slice(), self.0.as_bytes()].concat())
     }
 
-    /// The seed, for the key file only.
+    /// Returns the seed. Use it only to write a key file.
     pub(crate) fn seed(&self) -> &[u8; KEY_LENGTH] {
         self.0.as_bytes()
     }
@@ -110,33 +116,33 @@ impl fmt::Debug for SecretKey {
     }
 }
 
-/// An Ed25519 public key: any 32 bytes. Text form: 64 lower-case hex digits.
+/// An Ed25519 public key, not yet validated. Text form: 64 lower-case hex digits.
 ///
-/// Bytes that are no point of the curve are carried like others, and every signature fails under them.
+/// It can hold any 32 bytes. If they are not a curve point, every signature fails to verify under the key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PublicKey([u8; KEY_LENGTH]);
 
 impl PublicKey {
-    /// Takes the bytes as they are.
+    /// Wraps raw key bytes without validating them.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; KEY_LENGTH]) -> Self {
         Self(bytes)
     }
 
-    /// The bytes.
+    /// Returns the raw bytes of the key.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; KEY_LENGTH] {
         &self.0
     }
 
-    /// Whether the key may be written into a membership: one canonical encoding of a point of the prime-order group.
+    /// Checks that the key may be added to a membership: it must be the canonical encoding of a point of prime order.
     ///
-    /// Verification needs none of this (ZIP-215 has a verdict for every key). It keeps out keys that no honest tool
-    /// makes and that would let one signature stand for many messages.
+    /// Signature verification does not need this check, because ZIP-215 defines a result for every key. The check
+    /// excludes keys that no correct generator produces and for which one signature could be valid for many messages.
     ///
     /// # Errors
-    /// [`KeyError::NotAPoint`], [`KeyError::SmallOrder`] or [`KeyError::MixedOrder`].
+    /// Returns [`KeyError::NotAPoint`], [`KeyError::SmallOrder`] or [`KeyError::MixedOrder`].
     pub fn check_enrolment(&self) -> Result<(), KeyError> {
         let point = VerifyingKey::from_bytes(&self.0)
             .map_err(|_| KeyError::NotAPoint)?
@@ -153,7 +159,7 @@ impl PublicKey {
         Ok(())
     }
 
-    /// The key as SubjectPublicKeyInfo in DER (RFC 8410, section 4): what TLS carries as a raw public key.
+    /// Encodes the key as a DER SubjectPublicKeyInfo (RFC 8410, section 4), the format of raw public keys in TLS.
     #[must_use]
     pub fn spki_der(&self) -> [u8; SPKI_LENGTH] {
         let mut der = [0; SPKI_LENGTH];
@@ -163,7 +169,8 @@ impl PublicKey {
         der
     }
 
-    /// The key in a SubjectPublicKeyInfo; `None` unless it is byte for byte one that [`Self::spki_der`] makes.
+    /// Decodes a DER SubjectPublicKeyInfo. Returns `None` unless `der` has exactly the form that [`Self::spki_der`]
+    /// produces.
     #[must_use]
     pub fn from_spki_der(der: &[u8]) -> Option<Self> {
         der.strip_prefix(&SPKI_PREFIX)?.try_into().ok().map(Self)

@@ -23,154 +23,162 @@ use self::format::Content;
 use crate::key::{PublicKey, SecretKey};
 use crate::random::{self, RandomError};
 
-/// Longest key file in bytes; a key takes 119 or about 420, and certificates may come with it.
+/// The maximum size of a key file in bytes. A key takes 119 bytes (about 420 if encrypted), but the file may also
+/// contain certificates.
 const MAX_FILE: usize = 256 * 1024;
 
 /// Mode bits that a secret key file must not have: write and execute for the group, and any for other users.
 const TOO_OPEN: u32 = 0o037;
 
-/// Cost of scrypt in files that we write: 16 MiB and five passes (one of OWASP's equivalent choices for scrypt).
-/// OpenSSL refuses to use more than 32 MiB, so the fifth pass, not memory, makes it dear.
+/// The scrypt parameters (N, r, p) for new files: 16 MiB and five passes, one of OWASP's equivalent recommendations.
+/// OpenSSL refuses to use more than 32 MiB, so the cost comes from extra passes instead of more memory.
 const SCRYPT: (u64, u16, u16) = (1 << 14, 8, 5);
 
-/// Most memory that scrypt may use in files that we read, in bytes, and most work: memory times passes.
+/// The scrypt limits for reading a file: memory in bytes, and work as memory times passes.
 const MAX_SCRYPT_MEMORY: u64 = 256 * 1024 * 1024;
 const MAX_SCRYPT_WORK: u64 = 4 * MAX_SCRYPT_MEMORY;
 
-/// Most iterations of PBKDF2 in files that we read (OpenSSL's default is 2048, OWASP's advice 600,000).
+/// The PBKDF2 iteration limit for reading a file. OpenSSL defaults to 2048, and OWASP recommends 600,000.
 const MAX_PBKDF2_ITERATIONS: u32 = 10_000_000;
 
-/// Why a key file was not read or written. Each says what happened to which file, and what to do.
+/// An error from reading or writing a key file. The messages name the file and suggest a fix.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyFileError {
-    /// Nothing is there.
-    #[error("{}: there is no such key file; check the path, or make a key first", path.display())]
+    /// The file does not exist.
+    #[error("{}: no such key file; check the path, or create a key with `quipu key generate FILE`", path.display())]
     Missing {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
     },
-    /// Something is there already.
-    #[error("{}: exists already and is not written over; choose another name, or move it away", path.display())]
+    /// The file already exists, and key files are never overwritten.
+    #[error(
+        "{}: already exists and will not be overwritten; choose another name, or move the existing file",
+        path.display()
+    )]
     Exists {
-        /// The file.
+        /// The path of the existing file.
         path: PathBuf,
     },
-    /// A folder, a device, a pipe.
+    /// The path is not a regular file: it is a directory, device or pipe, for example.
     #[error("{}: is not a regular file; give the path of a key file", path.display())]
     NotAFile {
-        /// What is not a file.
+        /// The rejected path.
         path: PathBuf,
     },
     /// Other users have access, or the group has more than read access.
     #[error(
-        "{}: others than its owner have access to it (mode {mode:04o}); run: chmod 600 {}",
+        "{}: key file permissions are too open (mode {mode:04o}); run: chmod 600 {}",
         path.display(), path.display()
     )]
     OpenToOthers {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
-        /// Its mode, the permission bits only.
+        /// The file's permission bits.
         mode: u32,
     },
-    /// The system refused or failed.
+    /// An I/O operation failed.
     #[error("{}: cannot {action} the key file: {source}", path.display())]
     Io {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
-        /// "read" or "write".
+        /// The failed operation: "read" or "write".
         action: &'static str,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Not PEM, or PEM of something else.
-    #[error("{}: is not a PKCS#8 key file; it begins with `-----BEGIN PRIVATE KEY-----` \
-             or `-----BEGIN ENCRYPTED PRIVATE KEY-----` if it is", path.display())]
+    /// The file contains no well-formed PKCS#8 private key.
+    #[error("{}: is not a PKCS#8 key file; expected a line `-----BEGIN PRIVATE KEY-----` or `-----BEGIN ENCRYPTED \
+         PRIVATE KEY-----`", path.display())]
     NotAKeyFile {
-        /// The file.
+        /// The path of the rejected file.
         path: PathBuf,
     },
-    /// Neither a public key nor a secret key.
+    /// The file contains neither a public key nor a secret key.
     #[error(
         "{}: contains no key; expected a public key as PEM (`-----BEGIN PUBLIC KEY-----`) or as 64 hex digits, or a \
          PKCS#8 private key",
         path.display()
     )]
     NotAPublicKeyFile {
-        /// The file.
+        /// The path of the rejected file.
         path: PathBuf,
     },
-    /// Larger than any key file.
+    /// The file is larger than the limit of 256 KiB.
     #[error("{}: is larger than {MAX_FILE} bytes, so it is not a key file; check the path", path.display())]
     TooLarge {
-        /// The file.
+        /// The path of the rejected file.
         path: PathBuf,
     },
-    /// A private key as `ssh-keygen` writes it.
+    /// The file contains a private key in OpenSSH format, which is not supported.
     #[error(
         "{}: is a private key in OpenSSH format, and Quipu reads PKCS#8; create a separate key with \
          `quipu key generate FILE` or `openssl genpkey -algorithm ed25519 -out FILE`",
         path.display()
     )]
     OpenSshPrivateKey {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
     },
-    /// A public key as `ssh-keygen` writes it.
+    /// The file contains a public key in OpenSSH format, which is not supported.
     #[error(
         "{}: is a public key in OpenSSH format, and Quipu cannot sign with SSH keys; its owner should create a \
          separate key with `quipu key generate FILE`, which prints the public key",
         path.display()
     )]
     OpenSshPublicKey {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
     },
-    /// A key of another algorithm, or one that contradicts itself.
+    /// The key is for another algorithm, or its embedded public key does not match its secret key.
     #[error(
-        "{}: holds no usable Ed25519 key; make one, for example with `openssl genpkey -algorithm ed25519`",
+        "{}: contains no usable Ed25519 key; create one, for example with `openssl genpkey -algorithm ed25519`",
         path.display()
     )]
     NotEd25519 {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
     },
-    /// Encrypted, and no passphrase given.
-    #[error("{}: is encrypted; give its passphrase", path.display())]
+    /// The file is encrypted, and the caller passed no passphrase.
+    #[error("{}: is encrypted; a passphrase is required", path.display())]
     PassphraseNeeded {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
     },
-    /// The passphrase does not open it.
-    #[error("{}: this passphrase does not open it; check for typing errors and try again", path.display())]
+    /// The passphrase does not decrypt the file.
+    #[error("{}: wrong passphrase; check for typing errors and try again", path.display())]
     WrongPassphrase {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
     },
-    /// Encrypted in a way that is not supported, or at a cost beyond all sense.
+    /// The encryption scheme is not supported, or its key derivation cost exceeds the limits.
     #[error("{}: is encrypted in a way that is not supported; convert it: \
              openssl pkcs8 -topk8 -v2 aes-256-cbc -scrypt -in FILE -out NEW", path.display())]
     UnsupportedEncryption {
-        /// The file.
+        /// The path of the key file.
         path: PathBuf,
     },
-    /// A passphrase of no letters.
-    #[error("{}: not written, for the passphrase is empty; give one, or ask for a plain key file", path.display())]
+    /// The caller asked to encrypt a key with an empty passphrase.
+    #[error(
+        "{}: not written because the passphrase is empty; enter a passphrase, or create an unencrypted key file",
+        path.display()
+    )]
     EmptyPassphrase {
-        /// The file.
+        /// The path that was not written.
         path: PathBuf,
     },
-    /// No randomness for the encryption.
+    /// The operating system's random number generator failed to provide the salt or IV.
     #[error(transparent)]
     Random(#[from] RandomError),
 }
 
-/// Reads the key in `path`. The passphrase is not looked at where the file is plain.
+/// Reads the secret key in `path`. The passphrase is ignored if the file is not encrypted.
 ///
-/// With a passphrase it takes about a third of a second, on purpose.
+/// Decryption is deliberately slow: it takes about a third of a second.
 ///
 /// # Errors
-/// Any of [`KeyFileError`] but `Exists`, `EmptyPassphrase` and `Random`.
+/// Returns a [`KeyFileError`] if the file cannot be read or decrypted, its mode is too open, or it contains no Ed25519
+/// secret key.
 pub fn read(path: &Path, passphrase: Option<&str>) -> Result<SecretKey, KeyFileError> {
     let (der, encrypted) = read_private(path)?;
     let document = if encrypted {
@@ -182,7 +190,8 @@ pub fn read(path: &Path, passphrase: Option<&str>) -> Result<SecretKey, KeyFileE
     decode(document.as_bytes()).ok_or_else(|| KeyFileError::NotEd25519 { path: path.to_owned() })
 }
 
-/// Whether the key file in `path` needs a passphrase. Refuses what [`read`] would refuse before it asks for one.
+/// Returns whether the key file in `path` needs a passphrase. It also checks the file's mode and format as [`read`]
+/// does, so the caller can fail before prompting.
 ///
 /// # Errors
 /// If the file cannot be read, is too open, or contains no PKCS#8 key.
@@ -215,12 +224,12 @@ pub const fn is_private_mode(mode: u32) -> bool {
     mode & TOO_OPEN == 0
 }
 
-/// Writes `key` into a new file `path`, encrypted if there is a passphrase, and returns when it is on the disk.
+/// Writes `key` to a new file at `path` and fsyncs it. The key is encrypted if a passphrase is given.
 ///
-/// The file has mode 0600 from its first moment. It is not written over; after a failure it is not there.
+/// The file is created with mode 0600. An existing file is never overwritten, and a partly written file is removed.
 ///
 /// # Errors
-/// `Exists`, `EmptyPassphrase`, `Io` or `Random` of [`KeyFileError`].
+/// Returns the `Exists`, `EmptyPassphrase`, `Io` or `Random` variant of [`KeyFileError`].
 pub fn write(path: &Path, key: &SecretKey, passphrase: Option<&str>) -> Result<(), KeyFileError> {
     if passphrase.is_some_and(str::is_empty) {
         return Err(KeyFileError::EmptyPassphrase { path: path.to_owned() });
@@ -244,7 +253,8 @@ pub fn write(path: &Path, key: &SecretKey, passphrase: Option<&str>) -> Result<(
         .and_then(|()| file.sync_all())
         .and_then(|()| sync_folder(path));
     written.map_err(|source| {
-        // It is ours and of no use: a half key file must not be taken for a whole one. The first error is the one told.
+        // Remove the partial file so that it is not mistaken for a complete key. Report the write error even if the
+        // removal fails too.
         let _ = fs::remove_file(path);
         KeyFileError::Io {
             path: path.to_owned(),
@@ -254,7 +264,7 @@ pub fn write(path: &Path, key: &SecretKey, passphrase: Option<&str>) -> Result<(
     })
 }
 
-/// Makes a new file's name as durable as its bytes.
+/// Fsyncs the parent directory so that the new file's directory entry is durable.
 fn sync_folder(path: &Path) -> io::Result<()> {
     let folder = path
         .parent()
@@ -263,7 +273,7 @@ fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// The PKCS#8 document in a file, and whether it is encrypted.
+/// Returns the PKCS#8 document in a file and whether it is encrypted. Fails if the file's mode is too open.
 fn read_private(path: &Path) -> Result<(Zeroizing<Vec<u8>>, bool), KeyFileError> {
     let (content, mode) = read_content(path)?;
     let path = path.to_owned();
@@ -277,7 +287,7 @@ fn read_private(path: &Path) -> Result<(Zeroizing<Vec<u8>>, bool), KeyFileError>
     }
 }
 
-/// What a file contains, and its mode.
+/// Returns the parsed content of a file and its permission bits.
 fn read_content(path: &Path) -> Result<(Content, u32), KeyFileError> {
     let io = |source: io::Error| match source.kind() {
         io::ErrorKind::NotFound => KeyFileError::Missing { path: path.to_owned() },
@@ -287,13 +297,14 @@ fn read_content(path: &Path) -> Result<(Content, u32), KeyFileError> {
             source,
         },
     };
-    // Asked before opening, for opening a pipe waits for its writer; the mode is that of the file then open.
+    // Check the file type before opening, because opening a FIFO blocks until it has a writer. The mode is read from
+    // the open handle, so it belongs to the file that is actually read.
     if !fs::metadata(path).map_err(io)?.is_file() {
         return Err(KeyFileError::NotAFile { path: path.to_owned() });
     }
     let file = File::open(path).map_err(io)?;
     let mode = file.metadata().map_err(io)?.permissions().mode() & 0o7777;
-    // The whole capacity at once: a buffer that grows leaves copies of the key behind.
+    // Allocate the full capacity up front: reallocation would leave copies of the key in freed memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_FILE + 1));
     let limit = u64::try_from(MAX_FILE + 1).unwrap_or(u64::MAX);
     file.take(limit).read_to_end(&mut bytes).map_err(io)?;
@@ -316,14 +327,14 @@ fn decrypt(path: &Path, der: &[u8], passphrase: &str) -> Result<SecretDocument, 
         .decrypt(passphrase, encrypted.encrypted_data.as_bytes());
     let wrong_passphrase = || KeyFileError::WrongPassphrase { path: path.to_owned() };
     match plain.map(Zeroizing::new) {
-        // One wrong passphrase in 256 passes the padding and yields bytes that are no document.
+        // About one wrong passphrase in 256 passes the padding check and yields bytes that are not valid DER.
         Ok(plain) => SecretDocument::try_from(plain.as_slice()).map_err(|_| wrong_passphrase()),
         Err(pkcs5::Error::DecryptFailed) => Err(wrong_passphrase()),
         Err(_) => Err(unsupported()),
     }
 }
 
-/// Whether the cost that a file asks for is one that a sane file asks for.
+/// Returns whether the file uses a supported key derivation function with a cost within the limits.
 fn is_bearable(scheme: &pkcs5::EncryptionScheme) -> bool {
     match scheme.pbes2().map(|parameters| &parameters.kdf) {
         Some(pbes2::Kdf::Scrypt(scrypt)) => {
@@ -340,7 +351,7 @@ fn is_bearable(scheme: &pkcs5::EncryptionScheme) -> bool {
     }
 }
 
-/// The key in a PKCS#8 document, of version 1 or 2; one with a public key must have the right one.
+/// Decodes a PKCS#8 document of version 1 or 2. If it includes a public key, that key must match the secret key.
 fn decode(document: &[u8]) -> Option<SecretKey> {
     let pair = KeypairBytes::from_pkcs8_der(document).ok()?;
     let key = SecretKey::from_seed(pair.secret_key);
@@ -351,7 +362,7 @@ fn decode(document: &[u8]) -> Option<SecretKey> {
 }
 
 fn encode(path: &Path, key: &SecretKey, passphrase: Option<&str>) -> Result<Zeroizing<String>, KeyFileError> {
-    // Sizes and algorithms are fixed, so the encoders do not fail; if one did, nothing was written yet.
+    // Sizes and algorithms are fixed, so encoding should not fail. If it does, no file has been created yet.
     let failed = |error: pkcs8::Error| KeyFileError::Io {
         path: path.to_owned(),
         action: "write",

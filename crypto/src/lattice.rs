@@ -1,8 +1,10 @@
-//! Keeps the lattice hash: a digest of a set that elements enter and leave at a constant cost, in any order.
+//! LtHash, a homomorphic multiset hash. Elements can be added and removed in any order at constant cost.
 //!
-//! Invariant: the accumulator is the sum of its elements' expansions, and nothing else: equal multisets have equal
-//! digests whatever happened before. Source: LtHash16, Lewi et al., "Securing Update Propagation with Homomorphic
-//! Hashing" (IACR ePrint 2019/227), with BLAKE3 as expander. Leaves the encoding of an element to its caller.
+//! The accumulator is the sum of its elements' expansions, so equal multisets have equal digests regardless of their
+//! history. The caller chooses how to encode an element.
+//!
+//! This is LtHash16 from Lewi et al., "Securing Update Propagation with Homomorphic Hashing" (IACR ePrint 2019/227),
+//! with BLAKE3 as the expansion function.
 
 use std::fmt;
 
@@ -14,15 +16,16 @@ const LANES: usize = 1024;
 /// Length of an accumulator in bytes.
 pub const LATTICE_LENGTH: usize = 2048;
 
-/// An accumulator of 1024 lanes of 16 bits, added modulo 2^16. Empty at the start: all zero.
+/// An LtHash accumulator: 1024 lanes of 16 bits, each added modulo 2^16. The empty set is all zeros.
 ///
-/// It sums multisets: an element added twice counts twice, and one that was never added can be removed, which leaves
-/// the digest of no set at all. The caller removes only what it added. Adding one element costs about 0.6 us.
+/// An element that is added twice counts twice. Removing an element that was never added is not detected and gives a
+/// digest that matches no set, so the caller must remove only elements that it added. Adding an element takes about 0.6
+/// us.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LatticeHash(Box<[u16; LANES]>);
 
 impl LatticeHash {
-    /// The accumulator of the empty set.
+    /// Creates the accumulator of the empty set.
     #[must_use]
     pub fn new() -> Self {
         Self(Box::new([0; LANES]))
@@ -35,30 +38,30 @@ impl LatticeHash {
         }
     }
 
-    /// Adds one element: a byte string that stands for it alone (the caller encodes lengths of its parts).
+    /// Adds one element. Its encoding must be unambiguous, so the caller must length-prefix variable-length parts.
     pub fn add_element(&mut self, element: &[u8]) {
         self.apply(&expand(element), u16::wrapping_add);
     }
 
-    /// Takes away one element that was added before.
+    /// Removes an element that was added earlier.
     pub fn remove_element(&mut self, element: &[u8]) {
         self.apply(&expand(element), u16::wrapping_sub);
     }
 
-    /// Adds all that `other` has accumulated, so that parts of a set may be summed apart from each other.
+    /// Adds all elements of `other`. This lets the caller hash parts of a set separately and merge the results.
     pub fn combine(&mut self, other: &Self) {
         for (lane, term) in self.0.iter_mut().zip(other.0.iter()) {
             *lane = lane.wrapping_add(*term);
         }
     }
 
-    /// The 32-byte digest of the set.
+    /// Returns the 32-byte digest of the set.
     #[must_use]
     pub fn digest(&self) -> Hash {
         Hash::of(Context::StateDigest, &[&self.to_bytes()])
     }
 
-    /// The lanes in order, each little-endian.
+    /// Serialises the lanes in order, each in little-endian byte order.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; LATTICE_LENGTH] {
         let mut bytes = [0; LATTICE_LENGTH];
@@ -68,7 +71,7 @@ impl LatticeHash {
         bytes
     }
 
-    /// The accumulator that [`Self::to_bytes`] wrote. Any 2048 bytes are one.
+    /// Deserialises the output of [`Self::to_bytes`]. Any 2048 bytes are a valid accumulator.
     #[must_use]
     pub fn from_bytes(bytes: &[u8; LATTICE_LENGTH]) -> Self {
         let mut lattice = Self::new();
@@ -97,7 +100,7 @@ impl fmt::Debug for LatticeHash {
     }
 }
 
-/// 2048 bytes of BLAKE3's extended output over the element.
+/// Expands an element to 2048 bytes with BLAKE3's extended output.
 fn expand(element: &[u8]) -> [u8; LATTICE_LENGTH] {
     let mut expansion = [0; LATTICE_LENGTH];
     Hasher::new(Context::StateElement)

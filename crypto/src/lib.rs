@@ -1,22 +1,26 @@
-//! # quipu-crypto: what everything else trusts
+//! Cryptographic primitives and shared identifiers for Quipu, a permissioned ledger.
 //!
-//! Hashes, keys, signatures and the accumulators (Merkle tree, lattice hash, tally) of Quipu. No I/O but key files, no
-//! clock, no threads; randomness only where a key or a nonce is drawn.
+//! Quipu hashes with BLAKE3 and signs with Ed25519. The ledger signs 32-byte [`hash::Hash`] values, and each hash is
+//! computed under a [`hash::Context`] that names its purpose. A signature made for one purpose is therefore never valid
+//! for another. Signatures are verified by the ZIP-215 rules, so single and batch verification always agree, and so do
+//! all replicas.
 //!
-//! | module | keeps |
+//! # Modules
+//!
+//! | Module | Contents |
 //! | --- | --- |
-//! | [`hash`] | BLAKE3-256 in derive-key mode, one context string for each use |
-//! | [`key`] | Ed25519 keys: the secret one that signs, the public one that names |
-//! | [`key_file`] | key files: secret keys, plain or encrypted, and public keys |
-//! | [`signature`] | signatures and the one rule that verifies them, single and in batch |
-//! | [`merkle`] | Merkle trees with proofs, for lists |
-//! | [`lattice`] | the lattice hash, for sets that change |
-//! | [`tally`] | the tally: whether two sets are equal, for whoever drew its key |
-//! | [`random`] | random bytes for keys, nonces and incarnations |
-//! | [`id`] | the small words that every crate shares: height, term, slot, block id, network id, incarnation, time |
+//! | [`hash`] | BLAKE3-256 with a separate context string for each purpose |
+//! | [`key`] | Ed25519 secret and public keys |
+//! | [`key_file`] | Secret key files, plain or encrypted, and public key files |
+//! | [`signature`] | Signatures, with single and batch verification |
+//! | [`merkle`] | RFC 6962 Merkle trees with inclusion and consistency proofs |
+//! | [`lattice`] | LtHash, a homomorphic hash of a set that changes |
+//! | [`tally`] | A keyed, order-independent checksum for comparing two multisets |
+//! | [`random`] | Random bytes for keys, nonces and incarnations |
+//! | [`id`] | Heights, terms, slots, timestamps, and the ids of blocks, transactions and networks |
 //!
-//! Every signature of Quipu is made over a 32-byte [`hash::Hash`] that carries its own context, so bytes that were
-//! signed for one purpose never pass for another.
+//! The crate reads no clock and starts no threads. Its only I/O is reading and writing key files and requesting random
+//! bytes from the operating system.
 #![forbid(unsafe_code)]
 
 pub mod hash;

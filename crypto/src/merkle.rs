@@ -1,8 +1,10 @@
-//! Keeps Merkle trees in the shape of RFC 6962 over BLAKE3: roots, inclusion and consistency proofs, and a frontier.
+//! RFC 6962 Merkle trees over BLAKE3: roots, inclusion proofs, consistency proofs and an append-only [`Frontier`].
 //!
-//! Invariants: a leaf never passes for an inner node (contexts of their own); a root stands in a header only bound to
-//! its count ([`bind`]), for a proof by itself does not bind the size (leaf 2 of 3 verifies as leaf 1 of 2).
-//! Sources: RFC 6962, section 2.1; RFC 9162, sections 2.1.3.2 and 2.1.4.2. Leaves what a leaf means to the caller.
+//! Leaves and inner nodes are hashed under different contexts, so a leaf cannot be passed off as an inner node. A proof
+//! alone does not authenticate the tree size: the proof for leaf 2 of 3 also verifies as leaf 1 of 2. Block headers
+//! therefore store each root bound to its leaf count (see [`bind`]).
+//!
+//! See RFC 6962, section 2.1, and RFC 9162, sections 2.1.3.2 and 2.1.4.2.
 
 mod frontier;
 mod proof;
@@ -19,18 +21,19 @@ use serde::de::{Error, SeqAccess, Visitor};
 
 use crate::hash::{Context, Hash};
 
-/// Most hashes in a proof or a frontier: a tree of 2^64 leaves needs no more.
+/// The maximum number of hashes in a proof or a frontier, which is enough for 2^64 leaves.
 pub const MAX_PATH: usize = 64;
 
-/// The hash of a leaf that holds `bytes`, under the context of what it holds.
+/// Hashes `bytes` as a leaf. `context` identifies the kind of data in the leaf.
 #[must_use]
 pub fn leaf(context: Context, bytes: &[u8]) -> Hash {
     Hash::of(context, &[bytes])
 }
 
-/// The root over `leaves`, which are hashes already (of [`leaf`]).
+/// Computes the Merkle root of `leaves`, which must already be hashed with [`leaf`].
 ///
-/// One leaf is its own root. No leaf at all: the hash of nothing under [`Context::MerkleEmpty`].
+/// The root of a single leaf is that leaf. The root of an empty tree is the hash of no bytes under
+/// [`Context::MerkleEmpty`].
 #[must_use]
 pub fn root(leaves: &[Hash]) -> Hash {
     let mut frontier = Frontier::new();
@@ -40,7 +43,8 @@ pub fn root(leaves: &[Hash]) -> Hash {
     frontier.root()
 }
 
-/// A root together with its count, as headers carry it: the hash of the count (8 bytes, little-endian), then the root.
+/// Binds a root to its leaf count, as stored in block headers: the hash of the count (8 bytes, little-endian) followed
+/// by the root.
 #[must_use]
 pub fn bind(context: Context, count: u64, root: Hash) -> Hash {
     Hash::of(context, &[&count.to_le_bytes(), root.as_bytes()])
@@ -51,12 +55,13 @@ fn empty() -> Hash {
     Hash::of(Context::MerkleEmpty, &[])
 }
 
-/// An inner node: the hash of its left child, then its right one.
+/// Hashes an inner node from its left and right children.
 fn node(left: &Hash, right: &Hash) -> Hash {
     Hash::of(Context::MerkleNode, &[left.as_bytes(), right.as_bytes()])
 }
 
-/// Reads a list of at most [`MAX_PATH`] hashes. Whatever length it claims, a longer one is refused at the cap.
+/// Deserialises a list of at most [`MAX_PATH`] hashes. It ignores the declared length and fails once the limit is
+/// exceeded.
 fn capped_path<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Hash>, D::Error> {
     struct Path;
 

@@ -1,16 +1,20 @@
-//! Draws random bytes from the operating system, for keys, nonces and incarnations.
+//! Random bytes from the operating system, for keys, nonces and incarnations.
 //!
-//! Invariant: nothing that the replicas must agree on is drawn here; whatever is drawn enters the ledger as data.
+//! Replicas must never use this module to compute a value that they have to agree on. Random values enter the ledger
+//! only as input data.
 
-/// The operating system gave no randomness. There is no second source: the caller stops what it was about to do.
+/// The operating system's random number generator failed. There is no fallback, so the caller must abort the operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the operating system gives no random bytes ({0}); try again, and look at the system's log if it stays so")]
+#[error(
+    "cannot get random bytes from the operating system ({0}); try again, and check the system log if the error \
+     persists"
+)]
 pub struct RandomError(#[from] getrandom::Error);
 
-/// `N` bytes that nobody can foretell.
+/// Returns `N` cryptographically secure random bytes.
 ///
 /// # Errors
-/// [`RandomError`] if the operating system has none, which a running Linux system does not show.
+/// Returns [`RandomError`] if the operating system's generator fails, which is not expected on a running Linux system.
 pub fn bytes<const N: usize>() -> Result<[u8; N], RandomError> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes)?;

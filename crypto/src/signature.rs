@@ -1,8 +1,10 @@
-//! Keeps signatures and the one rule by which they are verified: ZIP-215, single or in batch.
+//! Ed25519 signatures, verified singly or in batches by the ZIP-215 rules.
 //!
-//! Invariant: [`verify`], [`verify_batch`] and [`verify_each`] agree on every input, so no crafted signature can make
-//! one replica accept what another refuses. It holds because ZIP-215 multiplies by the cofactor everywhere: no verdict
-//! depends on a point of small order. Sources: ZIP-215 (<https://zips.z.cash/zip-0215>), RFC 8032, section 5.1.7.
+//! [`verify`], [`verify_batch`] and [`verify_each`] agree on every input, so a crafted signature cannot be accepted by
+//! one replica and rejected by another. This holds because ZIP-215 always multiplies by the cofactor, so no result
+//! depends on a small-order component.
+//!
+//! See ZIP-215 (<https://zips.z.cash/zip-0215>) and RFC 8032, section 5.1.7.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -17,21 +19,21 @@ use crate::key::PublicKey;
 /// Length of a signature in bytes.
 pub const SIGNATURE_LENGTH: usize = 64;
 
-/// An Ed25519 signature: any 64 bytes. Serialised as 64 bare bytes; text form: 128 lower-case hex digits.
+/// An Ed25519 signature, not yet validated. Serialised as 64 raw bytes; text form: 128 lower-case hex digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Signature([u8; SIGNATURE_LENGTH]);
 
 impl Signature {
-    /// Sixty-four zero bytes: what stands where a format has a signature and nobody signs (block 0).
+    /// The all-zero placeholder for a signature field that has no signer, as in block 0.
     pub const EMPTY: Self = Self([0; SIGNATURE_LENGTH]);
 
-    /// Takes the bytes as they are.
+    /// Wraps raw signature bytes without validating them.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; SIGNATURE_LENGTH]) -> Self {
         Self(bytes)
     }
 
-    /// The bytes: R, then s (RFC 8032, section 5.1.6).
+    /// Returns the raw bytes: R, then s (RFC 8032, section 5.1.6).
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; SIGNATURE_LENGTH] {
         &self.0
@@ -50,7 +52,7 @@ impl fmt::Debug for Signature {
     }
 }
 
-// serde knows arrays up to 32 elements; a pair of halves is the same 64 bare bytes in postcard.
+// serde supports arrays of at most 32 elements. In postcard, a pair of 32-byte arrays encodes as the same 64 raw bytes.
 impl Serialize for Signature {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let signature = ed25519_zebra::Signature::from_bytes(&self.0);
@@ -65,35 +67,35 @@ impl<'de> Deserialize<'de> for Signature {
     }
 }
 
-/// A claim to be verified: that the owner of `key` signed `hash`.
+/// A signature to verify, together with the signer's key and the signed hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SignedHash {
-    /// Who is said to have signed.
+    /// The public key of the claimed signer.
     pub key: PublicKey,
-    /// What: a hash under the context of this use.
+    /// The signed message, hashed under the context for this kind of signature.
     pub hash: Hash,
-    /// The proof.
+    /// The signature over `hash`.
     pub signature: Signature,
 }
 
-/// Whether `signature` is one of `key` over the 32 bytes of `message`. About 38 us.
+/// Returns whether `signature` is a valid signature by `key` over the 32 bytes of `message`. Takes about 38 us.
 #[must_use]
 pub fn verify(key: &PublicKey, message: &Hash, signature: &Signature) -> bool {
     item(key, message.as_bytes(), signature).verify_single().is_ok()
 }
 
-/// What both ways of verifying start from.
+/// Builds the verifier input that single and batch verification share.
 fn item(key: &PublicKey, message: &[u8], signature: &Signature) -> batch::Item {
     let key = VerificationKeyBytes::from(*key.as_bytes());
     let signature = ed25519_zebra::Signature::from_bytes(&signature.0);
     batch::Item::from((key, signature, message))
 }
 
-/// Whether every one of `claims` verifies; true for none.
+/// Returns whether all signatures in `claims` are valid. Returns true for an empty slice.
 ///
-/// In a batch of 256 about 17 us each if every key is another one, 9 us each if they are by few keys: the work for a
-/// key is done once for all its signatures. It pays from two on: four by one key take less than half of four calls of
-/// [`verify`]. (`examples/costs.rs` measures.)
+/// In a batch of 256, a signature takes about 17 us if all keys differ and 9 us if there are only a few keys, because
+/// the per-key work is shared. Batching is faster from two signatures up: four by one key take less than half as long
+/// as four calls to [`verify`]. `examples/costs.rs` measures these figures.
 #[must_use]
 pub fn verify_batch(claims: &[SignedHash]) -> bool {
     match claims {
@@ -109,10 +111,11 @@ pub fn verify_batch(claims: &[SignedHash]) -> bool {
     }
 }
 
-/// The verdict of [`verify`] for each of `claims`, in their order.
+/// Returns the result of [`verify`] for each of `claims`, in order.
 ///
-/// Costs one batch where all are good. A bad one is searched for by halves, at two or three batches; however many are
-/// bad, it costs at most three batches more than [`verify`] for each would.
+/// If all signatures are valid, this costs one batch verification. A single invalid signature is found by bisection, at
+/// the cost of two or three full batches. In the worst case, it costs three full batches more than calling [`verify`]
+/// on each.
 #[must_use]
 pub fn verify_each(claims: &[SignedHash]) -> Vec<bool> {
     let verdicts = Vec::with_capacity(claims.len());
@@ -124,16 +127,17 @@ pub fn verify_each(claims: &[SignedHash]) -> Vec<bool> {
     search.verdicts
 }
 
-/// A search for bad signatures by halves.
+/// The state of a bisection search for invalid signatures.
 struct Search {
     verdicts: Vec<bool>,
-    /// Signatures that may still stand in failing batches; a batch that passes earns what it saved. When it is spent,
-    /// the bad ones are many, and looking at each is cheaper than searching.
+    /// How many more signatures may be spent on batches that fail. Batches that pass cost no budget. Once it runs out,
+    /// many signatures are invalid, and verifying them one by one is cheaper than bisecting.
     budget: usize,
 }
 
 impl Search {
-    /// Appends a verdict for each of `claims`; answers whether all are good. `known_bad`: one of them is not.
+    /// Appends a result for each of `claims` and returns whether all are valid. `known_bad` means that at least one is
+    /// known to be invalid, so the batch check is skipped.
     fn judge(&mut self, claims: &[SignedHash], known_bad: bool) -> bool {
         if claims.len() <= 1 || (!known_bad && self.budget < claims.len()) {
             let before = self.verdicts.len();
@@ -158,10 +162,11 @@ impl Search {
     }
 }
 
-/// The random factors of a batch, drawn from a hash over all that is verified.
+/// The random coefficients of a batch verification, derived from a hash of the whole batch.
 ///
-/// Whoever chooses signatures to cancel each other out must choose them before the factors are known; a factor has 128
-/// bits, so a try succeeds with probability 2^-128. Without the system's randomness a batch cannot fail for want of it.
+/// An attacker who wants invalid signatures to cancel out must choose them before the coefficients are known. Each
+/// coefficient has 128 bits, so an attempt succeeds with probability 2^-128. Deriving them from a hash means that
+/// verification cannot fail for lack of system randomness.
 struct Coefficients(blake3::OutputReader);
 
 impl Coefficients {

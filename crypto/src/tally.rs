@@ -1,23 +1,23 @@
-//! Keeps the tally: 16 bytes by which whoever drew its key knows whether two sets of records are the same.
+//! A keyed, order-independent 16-byte checksum for testing whether two multisets of records are equal.
 //!
-//! Invariant: it is the sum, modulo 2^128, of a keyed BLAKE3 over each record, in whatever order they come. Sets that
-//! were fixed before the key was drawn, and differ, have one tally with a probability of 2^-128. Whoever knows the key
-//! can make two that do: so it is no digest, and stays in the process and its private files. Leaves digests of sets to
-//! `lattice`.
+//! The checksum is the sum, modulo 2^128, of the keyed BLAKE3 hash of each record. Two different sets that were fixed
+//! before the key was generated collide with probability about 2^-128. Anyone who knows the key can construct a
+//! collision, so the key and the checksums must stay within the process and its private files. For a public digest of a
+//! set, use LtHash.
 
 use serde::{Deserialize, Serialize};
 
 use crate::random::{self, RandomError};
 
-/// The key of some tallies, which can be compared with each other.
+/// The secret key of a [`MultisetChecksum`]. Checksums are comparable only if they use the same key.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct TallyKey([u8; 32]);
 
 impl TallyKey {
-    /// A new one, from the operating system's randomness.
+    /// Generates a key with the operating system's random number generator.
     ///
     /// # Errors
-    /// [`RandomError`] if there is none.
+    /// Returns [`RandomError`] if the generator fails.
     pub fn draw() -> Result<Self, RandomError> {
         random::bytes().map(Self)
     }
@@ -29,12 +29,12 @@ impl std::fmt::Debug for TallyKey {
     }
 }
 
-/// The sum over a set. Empty at the start.
+/// An order-independent checksum of a multiset of records. The default value is the checksum of the empty set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally(u128);
 
 impl Tally {
-    /// Counts a record: bytes that stand for it alone (the caller encodes lengths of its parts).
+    /// Adds a record. Its encoding must be unambiguous, so the caller must length-prefix variable-length parts.
     pub fn add(&mut self, key: &TallyKey, record: &[u8]) {
         let hash = blake3::keyed_hash(&key.0, record);
         let (term, _) = hash.as_bytes().split_first_chunk().unwrap_or((&[0; 16], &[]));

@@ -1,7 +1,7 @@
-//! Keeps block 0: how it follows from the genesis and from nothing else.
+//! Construction of block 0 from the genesis.
 //!
-//! Invariant: every node and every auditor computes the same bytes; no clock, no key, no randomness enters.
-//! Block 0 is the only block without a parent or a proposer's signature; see `docs/consensus.md`, "Block 0".
+//! Block 0 depends only on the genesis, not on a clock, a key or randomness, so every node and auditor computes the
+//! same bytes. It is the only block without a parent or a proposer's signature. See `docs/consensus.md`, "Block 0".
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, Term};
@@ -12,7 +12,7 @@ use quipu_ledger::rules;
 
 use crate::genesis::Genesis;
 
-/// Block 0 of the network that `genesis` defines.
+/// Builds block 0 of the network that `genesis` defines.
 pub(crate) fn zero(genesis: &Genesis) -> Block {
     let record = MembershipRecord::Genesis(genesis.membership().clone());
     let body = Body {
@@ -35,5 +35,5 @@ pub(crate) fn zero(genesis: &Genesis) -> Block {
         certificate: Hash::ZERO,
         chain_root: rules::chain_root(&Frontier::new()),
     };
-    Block::new(header, None, body).expect("kind, count and root in the header were taken from this very body")
+    Block::new(header, None, body).expect("the header's kind, item count and body root were computed from this body")
 }

@@ -1,8 +1,8 @@
-//! Keeps the ceremony: files of the organisations become one genesis, each organisation signs it, and only the whole
-//! serves.
+//! The genesis ceremony: assembling the organisations' files into one genesis, signing it and verifying the signatures.
 //!
-//! Invariants: nobody needs another's secret key at any step; a signature is over the network id, so any edit that
-//! means something voids it; [`require_complete`] is the one door to a genesis that a node or an auditor may use.
+//! No step requires another party's secret key. Each organisation signs the network id, so changing any value in the
+//! genesis invalidates all signatures. Nodes and auditors must obtain a genesis through [`require_complete`] or
+//! [`read_complete`], which check that every organisation has signed.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,54 +20,55 @@ use crate::genesis::Genesis;
 use crate::limits::{DEFAULT_CERTIFICATES, DEFAULT_MAX_LIFETIME_MS, DEFAULT_STATE_PROOFS};
 use crate::parties::OrganisationFile;
 
-/// Why a document was not signed.
+/// An error from signing a genesis document.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SignError {
-    /// A definition that is wrong is not worth a signature.
-    #[error("not signed, for the genesis is not sound; correct it first:\n{0}")]
+    /// The genesis fails validation.
+    #[error("cannot sign an invalid genesis; fix these problems first:\n{0}")]
     Unsound(#[from] Findings),
-    /// Nobody of that name takes part.
-    #[error("not signed: the genesis has no organisation \"{name}\"; it has: {known}")]
+    /// The genesis has no organisation with this name.
+    #[error("cannot sign: the genesis has no organisation \"{name}\"; its organisations are: {known}")]
     UnknownOrganisation {
-        /// Who was to sign.
+        /// The requested organisation.
         name: String,
-        /// Who could.
+        /// The organisations in the genesis, separated by commas.
         known: String,
     },
-    /// The key of someone else.
+    /// The signing key is not the organisation's administrator key.
     #[error(
-        "not signed: the key of organisation \"{name}\" is {expected}, but the key given is {given}; \
-             give its administrator's key"
+        "cannot sign: the administrator key of organisation \"{name}\" is {expected}, but the signing key \
+             is {given}; use the administrator's key"
     )]
     WrongKey {
-        /// Who was to sign.
+        /// The requested organisation.
         name: String,
-        /// The key in the genesis.
+        /// The administrator key listed in the genesis.
         expected: PublicKey,
-        /// The public half of the key given.
+        /// The public key of the supplied signing key.
         given: PublicKey,
     },
 }
 
-/// Why signatures were not taken over from another copy.
+/// An error from merging the signatures of two copies of a genesis.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MergeError {
-    /// A definition that is wrong has no id to compare.
-    #[error("not merged, for the genesis is not sound; correct it first:\n{0}")]
+    /// One of the copies fails validation, so it has no network id to compare.
+    #[error("cannot merge signatures of an invalid genesis; fix these problems first:\n{0}")]
     Unsound(#[from] Findings),
-    /// The copies are not copies of one genesis.
-    #[error("not merged: this file is of network {ours}, the other of network {theirs}; one of them was edited")]
+    /// The two copies define different networks.
+    #[error("cannot merge: this file defines network {ours}, but the other defines {theirs}; one of them was edited")]
     OtherNetwork {
-        /// What the document says.
+        /// The network id of the document being merged into.
         ours: NetworkId,
-        /// What the other one says.
+        /// The network id of the other copy.
         theirs: NetworkId,
     },
 }
 
-/// The parameters that a new genesis gets: changes need the signatures of more than half of the organisations.
+/// Returns the default parameters for a genesis with this many organisations. Membership changes then need the approval
+/// of more than half of them.
 #[must_use]
 pub fn default_parameters(organisations: usize) -> Parameters {
     let half = u32::try_from(organisations / 2).unwrap_or(u32::MAX);
@@ -79,10 +80,12 @@ pub fn default_parameters(organisations: usize) -> Parameters {
     }
 }
 
-/// Puts together what the organisations handed over. Slots count from 1 in the order of the organisations' names and
-/// of the nodes in their files, so whoever assembles the same files gets the same genesis.
+/// Assembles the organisations' files into an unsigned genesis document.
 ///
-/// The document may be wrong, for instance where two organisations chose one name: [`check`] tells.
+/// Slots are assigned from 1, ordered by organisation name and then by each node's position in its file, so the order
+/// of `files` does not affect the result.
+///
+/// The result is not validated; for example, two organisations may have the same name. Call [`check`] on it.
 #[must_use]
 pub fn assemble(
     name: impl Into<String>,
@@ -123,16 +126,18 @@ pub fn assemble(
     }
 }
 
-/// What an organisation signs: the network id, under a context of its own.
+/// Returns the hash that an organisation signs to approve a genesis: the network id, hashed under its own context.
 #[must_use]
 pub fn approval_hash(network: &NetworkId) -> Hash {
     Hash::of(Context::GenesisApproval, &[network.0.as_bytes()])
 }
 
-/// Signs the genesis for `organisation` and puts the signature into the document, in the place of an earlier one.
+/// Signs the genesis as `organisation` and adds the signature to the document, replacing that organisation's earlier
+/// one.
 ///
 /// # Errors
-/// [`SignError`]; the document is then as it was.
+/// Fails if the genesis is invalid, has no such organisation, or lists another key for it. The document is then
+/// unchanged.
 pub fn sign(document: &mut GenesisDocument, organisation: &str, key: &SecretKey) -> Result<(), SignError> {
     let network = document.validate()?.network_id();
     let organisations = &document.membership.organisations;
@@ -163,11 +168,14 @@ pub fn sign(document: &mut GenesisDocument, organisation: &str, key: &SecretKey)
     Ok(())
 }
 
-/// Takes over the signatures of `other`, a copy of the same genesis that others have signed meanwhile, and says how
-/// many were new. Only those that verify are taken, in the place of ones that do not.
+/// Copies the valid signatures from `other`, a separately signed copy of the same genesis, and returns how many were
+/// added.
+///
+/// A valid signature in `document` is kept. An invalid one is replaced if `other` has a valid one for that
+/// organisation.
 ///
 /// # Errors
-/// [`MergeError`]; the document is then as it was.
+/// Fails if either copy is invalid or their network ids differ. The document is then unchanged.
 pub fn merge(document: &mut GenesisDocument, other: &GenesisDocument) -> Result<usize, MergeError> {
     let (ours, theirs) = (document.validate()?.network_id(), other.validate()?.network_id());
     if ours != theirs {
@@ -197,7 +205,8 @@ fn administrators(organisations: &[Organisation]) -> BTreeMap<&str, PublicKey> {
     organisations.iter().map(|one| (one.name.as_str(), one.key)).collect()
 }
 
-/// All that is missing or wrong: in the definition first, then in the signatures. Empty for a genesis that may be used.
+/// Returns all problems in the document: those in the definition first, then those in the signatures. An empty result
+/// means that the genesis is ready to use.
 #[must_use]
 pub fn check(document: &GenesisDocument) -> Vec<Finding> {
     require_complete(document)
@@ -205,10 +214,10 @@ pub fn check(document: &GenesisDocument) -> Vec<Finding> {
         .map_or_else(Vec::new, Findings::into_vec)
 }
 
-/// The genesis, if its definition is sound and every organisation has signed it.
+/// Returns the genesis if it is valid and every organisation has signed it.
 ///
 /// # Errors
-/// All that [`check`] finds.
+/// Returns the problems that [`check`] reports.
 pub fn require_complete(document: &GenesisDocument) -> Result<Genesis, Findings> {
     let genesis = document.validate();
     let network = genesis.as_ref().ok().map(Genesis::network_id);
@@ -223,15 +232,16 @@ pub fn require_complete(document: &GenesisDocument) -> Result<Genesis, Findings>
     }
 }
 
-/// Reads the file `path`, which must be sound and signed by every organisation.
+/// Reads the genesis file at `path` and checks that it is valid and signed by every organisation.
 ///
 /// # Errors
-/// [`ReadError`] where it is not.
+/// Returns [`ReadError`] if the file is unreadable, invalid or not fully signed.
 pub fn read_complete(path: &Path) -> Result<Genesis, ReadError> {
     ReadError::reading(path, |text| require_complete(&GenesisDocument::parse(text)?))
 }
 
-/// What is wrong with the signatures; whether they verify only where the network's id is known.
+/// Reports missing, duplicate and invalid signatures. Signatures are verified only if `network` is known, which
+/// requires a valid definition.
 fn check_approvals(document: &GenesisDocument, network: Option<&NetworkId>) -> Vec<Finding> {
     let mut findings = Collector::default();
     let organisations = &document.membership.organisations;

@@ -1,7 +1,7 @@
-//! Keeps the genesis of a development network: one organisation with all nodes, and one client that may write.
+//! The genesis of a development network: one organisation that owns all nodes, and one client with write access.
 //!
-//! Invariant: made by the steps of the ceremony and by nothing else, so a development network differs from a real one
-//! only in who holds the keys. Leaves keys, directories and processes to `quipu network up`.
+//! It is built with the normal ceremony functions, so a development network differs from a production one only in who
+//! holds the keys. `quipu network up` creates the keys, directories and processes.
 
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key::{PublicKey, SecretKey};
@@ -13,19 +13,19 @@ use crate::finding::{Finding, Findings, Place};
 use crate::parties::{NodeFile, OrganisationFile};
 use crate::text;
 
-/// The organisation that runs everything.
+/// The name of the only organisation.
 pub const ORGANISATION: &str = "development";
-/// The member who may write.
+/// The name of the only member.
 pub const CLIENT: &str = "client";
-/// The role that gives the right to write.
+/// The role that grants write access to [`NAMESPACE`].
 pub const WRITER: &str = "writer";
-/// The namespace.
+/// The name of the only namespace.
 pub const NAMESPACE: &str = "default";
 
-/// The signed genesis of a network of `nodes`, all voters, in which `client` may write.
+/// Builds and signs a genesis in which all `nodes` are voters and `client` may write.
 ///
 /// # Errors
-/// [`SignError`] where names, keys or addresses do not make a sound network.
+/// Returns [`SignError`] if the names, keys or addresses fail validation.
 pub fn genesis(
     name: &str,
     time: TimeMs,

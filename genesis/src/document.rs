@@ -1,9 +1,11 @@
-//! Keeps the genesis as people read and sign it: a TOML file. It is a presentation; what counts is the [`Genesis`] that
-//! it yields, so order, comments and spacing of the file mean nothing.
+//! The genesis file: the TOML document that people review and sign.
 //!
-//! Invariants: [`GenesisDocument::parse`] reads what [`GenesisDocument::to_toml`] writes as the same document; a field
-//! that nothing reads is refused, never ignored. Leaves to `rules` whether the entries fit together, to `ceremony`
-//! whether they are signed.
+//! The network is defined by the canonical [`Genesis`] derived from the document, so comments, spacing and the order of
+//! tables have no effect. [`GenesisDocument::parse`] round-trips the output of [`GenesisDocument::to_toml`]. Unknown
+//! fields are rejected, never ignored.
+//!
+//! A document that parses may still be invalid or unsigned. [`GenesisDocument::validate`] checks the definition, and
+//! the ceremony functions check the signatures.
 
 use std::path::{Path, PathBuf};
 
@@ -18,51 +20,53 @@ use crate::finding::{Collector, Finding, Findings, Place};
 use crate::genesis::Genesis;
 use crate::{entries, rules, text, writer};
 
-/// A genesis file: the definition of a network and the signatures under it. May be incomplete or wrong.
+/// A parsed genesis file: a network definition and the signatures collected so far. It may be invalid or not fully
+/// signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GenesisDocument {
-    /// The format of the chain, for ever: 1 to [`HEADER_VERSION`].
+    /// The chain format version, from 1 to [`HEADER_VERSION`]. It cannot be changed later.
     pub format: u8,
-    /// What the network is called.
+    /// The name of the network.
     pub name: String,
-    /// The time of block 0: no block has an earlier one.
+    /// The timestamp of block 0. No later block can have an earlier timestamp.
     pub time: TimeMs,
-    /// Who takes part under which rules, in the order of the file. `outgoing` stays empty.
+    /// The initial membership and parameters, in file order. `outgoing` is always empty.
     pub membership: Membership,
-    /// What the organisations have signed so far.
+    /// The organisations' signatures collected so far.
     pub approvals: Vec<Approval>,
 }
 
-/// An organisation's signature under a genesis.
+/// An organisation's signature on a genesis.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Approval {
-    /// Who signed.
+    /// The name of the signing organisation.
     pub organisation: String,
-    /// What: tells a signature over an earlier text of the file from a wrong one.
+    /// The network id that was signed. It distinguishes a signature on an earlier version of the file from an invalid
+    /// signature.
     pub network: NetworkId,
-    /// The signature of the organisation's key, see [`crate::ceremony::approval_hash`].
+    /// The administrator's signature over [`crate::ceremony::approval_hash`].
     pub signature: Signature,
 }
 
-/// Why a file of the ceremony was not read.
+/// An error from reading a genesis, organisation or node file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// Not even its text.
+    /// The file could not be read as text.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Its text does not say what it should.
+    /// The file was read, but its content is invalid.
     #[error("{}:\n{findings}", path.display())]
     Content {
-        /// The file.
+        /// The path of the invalid file.
         path: PathBuf,
-        /// What is wrong in it.
+        /// The problems found in the file.
         findings: Findings,
     },
 }
 
 impl ReadError {
-    /// Reads `path` with `parse`.
+    /// Reads `path` and parses its text with `parse`, adding the path to any error.
     pub(crate) fn reading<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, Findings>) -> Result<T, Self> {
         parse(&file::read(path)?).map_err(|findings| Self::Content {
             path: path.to_owned(),
@@ -72,26 +76,26 @@ impl ReadError {
 }
 
 impl GenesisDocument {
-    /// Reads the file `path`. What it says may still be wrong or unsigned: see [`crate::ceremony`].
+    /// Reads and parses the file at `path`. The result may still be invalid or unsigned; see [`crate::ceremony`].
     ///
     /// # Errors
-    /// [`ReadError`] where the file cannot be read as a genesis.
+    /// Returns [`ReadError`] if the file cannot be read or parsed.
     pub fn read(path: &Path) -> Result<Self, ReadError> {
         ReadError::reading(path, Self::parse)
     }
 
-    /// Reads a document from its text.
+    /// Parses a genesis document from TOML.
     ///
     /// # Errors
-    /// Where a field is missing, unknown or unreadable: all such findings, and with them those that
-    /// [`Self::validate`] would have on the rest.
+    /// Fails if the text is not TOML, or if a field is missing, unknown or malformed. The error lists all such fields,
+    /// together with the problems that [`Self::validate`] finds in the other fields.
     pub fn parse(text: &str) -> Result<Self, Findings> {
         let mut findings = Collector::default();
         let mut top = Fields::new(Place::top(), fields::parse(text)?, &mut findings);
         let mut document = Self {
             format: top.format(HEADER_VERSION, "format = 2")?,
             name: top
-                .text("name", "name = \"...\", what the network is called", |name| {
+                .text("name", "name = \"...\", the name of the network", |name| {
                     Ok(name.to_owned())
                 })
                 .unwrap_or_default(),
@@ -121,35 +125,35 @@ impl GenesisDocument {
         Findings::none_or(findings.into_vec(), document)
     }
 
-    /// The text of the file, comments included.
+    /// Formats the document as TOML, with explanatory comments.
     #[must_use]
     pub fn to_toml(&self) -> String {
         writer::genesis(self)
     }
 
-    /// Writes a new file.
+    /// Writes the document to a new file.
     ///
     /// # Errors
-    /// Where there is a file already, or the system fails.
+    /// Fails if the file already exists, or on an I/O error.
     pub fn write(&self, path: &Path) -> Result<(), FileError> {
         file::create(path, &self.to_toml())
     }
 
-    /// Writes the file in the place of the one that is there: after signing it, and after nothing else.
+    /// Atomically overwrites the file at `path`. Use it only to save added signatures.
     ///
     /// # Errors
-    /// Where the system fails; the file is then as it was.
+    /// Fails on an I/O error. The file is never left partly written.
     pub fn replace(&self, path: &Path) -> Result<(), FileError> {
         file::replace(path, &self.to_toml())
     }
 
-    /// What is wrong with the definition itself; says nothing on signatures.
+    /// Returns all problems in the network definition. Signatures are not checked.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
         rules::check(self)
     }
 
-    /// A document that presents `genesis`, not yet signed.
+    /// Creates an unsigned document from a canonical genesis.
     #[must_use]
     pub fn of(genesis: &Genesis) -> Self {
         Self {
@@ -161,10 +165,10 @@ impl GenesisDocument {
         }
     }
 
-    /// The genesis that this document presents, signed or not.
+    /// Validates the definition and returns the canonical genesis. Signatures are not checked.
     ///
     /// # Errors
-    /// All that is wrong with it.
+    /// Returns all problems in the definition.
     pub fn validate(&self) -> Result<Genesis, Findings> {
         Genesis::new(self)
     }

@@ -1,7 +1,8 @@
-//! Keeps how each table of the ceremony's files becomes a value: one function a table.
+//! Parsers for the tables and fields of genesis, organisation and node files.
 //!
-//! Invariant: a function that has found something returns a stand-in for what it could not read, which breaks rules
-//! only in the place that has its finding already; its caller never uses the whole.
+//! If a field is missing or malformed, its parser records a diagnostic and returns a placeholder so that parsing can
+//! continue. Placeholders are chosen to fail validation only at the field that already has a diagnostic. The caller
+//! never returns a document that contains one.
 
 use quipu_crypto::id::{Incarnation, Slot};
 use quipu_crypto::key::PublicKey;
@@ -22,7 +23,7 @@ pub(crate) fn name(fields: &mut Fields<'_>) -> String {
 }
 
 fn organisation_name(fields: &mut Fields<'_>) -> String {
-    let what = "organisation = \"...\", the name of one of this file";
+    let what = "organisation = \"...\", the name of an organisation in this file";
     fields
         .text("organisation", what, |name| Ok(name.to_owned()))
         .unwrap_or_default()
@@ -34,7 +35,7 @@ pub(crate) fn key(fields: &mut Fields<'_>) -> PublicKey {
         "key = \"...\", the public key that `quipu key show` prints",
         text::read_key,
     );
-    // A point of small order: no key that anyone has.
+    // The placeholder is a point of small order, so it cannot equal a valid key.
     key.unwrap_or(PublicKey::from_bytes([0; 32]))
 }
 
@@ -58,7 +59,7 @@ pub(crate) fn incarnation(fields: &mut Fields<'_>) -> Incarnation {
 }
 
 pub(crate) fn address(fields: &mut Fields<'_>) -> String {
-    let what = "address = \"host:port\", where the other nodes reach it";
+    let what = "address = \"host:port\", where other nodes can reach this node";
     fields
         .text("address", what, |address| Ok(address.to_owned()))
         .unwrap_or_default()
@@ -122,7 +123,7 @@ pub(crate) fn namespace(index: usize, fields: &mut Fields<'_>) -> Option<Namespa
         "writers = [\"role:writer\"], or [\"everyone\"]",
         text::read_grant,
     );
-    // A name that fits the type and that nobody chose.
+    // The placeholder is a valid namespace name that is unlikely to clash with a real one.
     let standing_in = || Namespace::new(format!("..{index}")).ok();
     Some(NamespaceRights {
         name: name.or_else(standing_in)?,
@@ -132,7 +133,7 @@ pub(crate) fn namespace(index: usize, fields: &mut Fields<'_>) -> Option<Namespa
 
 pub(crate) fn node(index: usize, fields: &mut Fields<'_>) -> Node {
     let slot = fields.number("slot", "slot = 1, a number that no other node has or had");
-    // No other node has so high a slot unless it wants to be taken for a stand-in.
+    // Placeholder slots count down from `u32::MAX`, so they are unlikely to clash with real ones.
     let standing_in = || u32::MAX.saturating_sub(u32::try_from(index).unwrap_or(u32::MAX));
     Node {
         slot: Slot(slot.unwrap_or_else(standing_in)),
@@ -154,7 +155,7 @@ pub(crate) fn approval(_: usize, fields: &mut Fields<'_>) -> Approval {
     );
     let signature = fields.text(
         "signature",
-        "signature = \"...\" as `quipu genesis sign` makes it",
+        "signature = \"...\", as written by `quipu genesis sign`",
         text::read_signature,
     );
     Approval {

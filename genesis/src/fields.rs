@@ -1,7 +1,7 @@
-//! Keeps how a TOML table is read: field by field, every finding collected, nothing left over.
+//! A TOML table reader that collects all errors and rejects unknown fields.
 //!
-//! Invariants: a field that is missing or wrong is found and replaced by a stand-in, so that reading goes on; a reader
-//! that has any finding never yields its document. Why not serde: it stops at the first mistake.
+//! A missing or malformed field is recorded as a diagnostic, and the caller substitutes a placeholder and continues. A
+//! document with any diagnostic is never returned. serde is not used because it stops at the first error.
 
 use toml::{Table, Value};
 
@@ -36,7 +36,7 @@ pub(crate) fn parse(text: &str) -> Result<Table, Findings> {
     })
 }
 
-/// One table, while it is read.
+/// Reads the fields of one TOML table. Each field is removed when it is read, so the remaining ones are unknown.
 pub(crate) struct Fields<'a> {
     place: Place,
     table: Table,
@@ -58,7 +58,7 @@ impl<'a> Fields<'a> {
         self.findings.push(self.place.field(field), problem);
     }
 
-    /// Takes the field, with a finding where there is none.
+    /// Removes and returns the field. If it is missing, records a diagnostic that shows `what` as an example.
     fn take(&mut self, field: &'static str, what: &'static str) -> Option<Value> {
         self.known.push(field);
         let value = self.table.remove(field);
@@ -76,7 +76,7 @@ impl<'a> Fields<'a> {
         self.find(field, problem);
     }
 
-    /// A text that `read` understands. `what` is an example, for the finding where it is missing.
+    /// Reads a string field and parses it with `read`. `what` is the example to show if the field is missing.
     pub(crate) fn text<T>(
         &mut self,
         field: &'static str,
@@ -86,13 +86,13 @@ impl<'a> Fields<'a> {
         match self.take(field, what)? {
             Value::String(text) => self.or_find(field, read(&text)),
             other => {
-                self.wrong_type(field, &other, "a text in quotes");
+                self.wrong_type(field, &other, "a quoted string");
                 None
             }
         }
     }
 
-    /// A text that `read` understands, or a number or date that TOML writes without quotes.
+    /// Reads a string, integer or date field and parses its text form with `read`.
     pub(crate) fn text_or_plain<T>(
         &mut self,
         field: &'static str,
@@ -104,7 +104,7 @@ impl<'a> Fields<'a> {
             Value::Integer(number) => self.or_find(field, read(&number.to_string())),
             Value::Datetime(time) => self.or_find(field, read(&time.to_string())),
             other => {
-                self.wrong_type(field, &other, "a text or a number");
+                self.wrong_type(field, &other, "a string or a number");
                 None
             }
         }
@@ -114,17 +114,17 @@ impl<'a> Fields<'a> {
         result.map_err(|problem| self.find(field, problem)).ok()
     }
 
-    /// A whole number that fits a `u32`.
+    /// Reads an integer field that must fit in a `u32`.
     pub(crate) fn number(&mut self, field: &'static str, what: &'static str) -> Option<u32> {
         let value = self.take(field, what)?;
         let number = value.as_integer().and_then(|number| u32::try_from(number).ok());
         if number.is_none() {
-            self.wrong_type(field, &value, "a whole number from 0 to 4294967295");
+            self.wrong_type(field, &value, "an integer from 0 to 4294967295");
         }
         number
     }
 
-    /// `true` or `false`.
+    /// Reads a boolean field.
     pub(crate) fn boolean(&mut self, field: &'static str, what: &'static str) -> Option<bool> {
         let value = self.take(field, what)?;
         if value.as_bool().is_none() {
@@ -133,7 +133,7 @@ impl<'a> Fields<'a> {
         value.as_bool()
     }
 
-    /// A list of texts that `read` understands; those that it does not are left out.
+    /// Reads an array of strings and parses each with `read`. Elements that fail to parse are reported and omitted.
     pub(crate) fn texts<T>(
         &mut self,
         field: &'static str,
@@ -143,7 +143,7 @@ impl<'a> Fields<'a> {
         let values = match self.take(field, what) {
             Some(Value::Array(values)) => values,
             Some(other) => {
-                self.wrong_type(field, &other, "a list of texts, like [\"a\", \"b\"]");
+                self.wrong_type(field, &other, "a list of strings, like [\"a\", \"b\"]");
                 return Vec::new();
             }
             None => return Vec::new(),
@@ -153,7 +153,7 @@ impl<'a> Fields<'a> {
             match value {
                 Value::String(text) => texts.extend(self.or_find(field, read(&text))),
                 other => {
-                    self.wrong_type(field, &other, "a list of texts, like [\"a\", \"b\"]");
+                    self.wrong_type(field, &other, "a list of strings, like [\"a\", \"b\"]");
                     break;
                 }
             }
@@ -161,9 +161,9 @@ impl<'a> Fields<'a> {
         texts
     }
 
-    /// The format, from 1 to `latest`; `what` shows that one.
+    /// Reads the `format` field, which must be from 1 to `latest`. `what` is the example to show if it is missing.
     ///
-    /// An unknown one is the only finding of its file: nothing else in it can be judged.
+    /// An unsupported format is returned as the file's only diagnostic, because the other fields cannot be interpreted.
     pub(crate) fn format(&mut self, latest: u8, what: &'static str) -> Result<u8, Findings> {
         match self.take("format", what) {
             Some(Value::Integer(found)) => {
@@ -171,13 +171,13 @@ impl<'a> Fields<'a> {
                 let (place, problem) = (self.place.field("format"), Problem::UnknownFormat { found, latest });
                 return known.ok_or_else(|| Finding { place, problem }.into());
             }
-            Some(other) => self.wrong_type("format", &other, "a whole number"),
+            Some(other) => self.wrong_type("format", &other, "an integer"),
             None => {}
         }
         Ok(latest)
     }
 
-    /// A table that stands once; an empty one where it is missing.
+    /// Takes the required table `[field]`. Records a diagnostic and returns `None` if it is missing or is not a table.
     pub(crate) fn table(&mut self, field: &'static str, what: &'static str) -> Option<Table> {
         match self.take(field, what)? {
             Value::Table(table) => Some(table),
@@ -188,7 +188,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// The tables `[[field]]`; none where there are none. `read` gets each with its place.
+    /// Reads the optional array of tables `[[field]]`, calling `read` with the index and a reader for each table.
     pub(crate) fn tables<T>(
         &mut self,
         field: &'static str,
@@ -209,7 +209,7 @@ impl<'a> Fields<'a> {
                 self.wrong_type(field, &value, "tables in [[double brackets]]");
                 continue;
             };
-            // Approvals have no name of their own: they are called after who gave them.
+            // An approval has no name, so diagnostics identify it by its organisation.
             let name = table
                 .get("name")
                 .or_else(|| table.get("organisation"))
@@ -220,7 +220,7 @@ impl<'a> Fields<'a> {
         entries
     }
 
-    /// Reads `table`, which stands at `place` in the same file, whole.
+    /// Reads the nested `table` at `place` with `read`, then reports its unknown fields.
     pub(crate) fn inner<T>(&mut self, place: Place, table: Table, read: impl FnOnce(&mut Fields<'_>) -> T) -> T {
         let mut fields = Fields::new(place, table, self.findings);
         let value = read(&mut fields);
@@ -228,7 +228,7 @@ impl<'a> Fields<'a> {
         value
     }
 
-    /// Finds what nobody has read.
+    /// Reports every field that was not read as unknown.
     pub(crate) fn finish(self) {
         for field in self.table.keys() {
             let problem = Problem::UnknownField(self.known.join(", "));
@@ -239,10 +239,10 @@ impl<'a> Fields<'a> {
 
 fn kind(value: &Value) -> &'static str {
     match value {
-        Value::String(_) => "a text",
-        Value::Integer(_) => "a whole number",
-        Value::Float(_) => "a number with a fraction",
-        Value::Boolean(_) => "true or false",
+        Value::String(_) => "a string",
+        Value::Integer(_) => "an integer",
+        Value::Float(_) => "a floating-point number",
+        Value::Boolean(_) => "a boolean",
         Value::Datetime(_) => "a date",
         Value::Array(_) => "a list",
         Value::Table(_) => "a table",

@@ -1,8 +1,8 @@
-//! Keeps how files of the ceremony are read and written: measured first, whole or not at all, never written over
-//! unasked.
+//! Size-limited reads and atomic writes of genesis, organisation and node files.
 //!
-//! Invariants: nothing longer than the cap is read; a new file is on the disk under its name when [`create`] returns;
-//! after a failure the name holds what it held before. Leaves secret keys to `quipu_crypto::key_file`.
+//! Files larger than [`MAX_FILE_BYTES`] are rejected. A write goes to a temporary file first, so the target is never
+//! partly written, and it is durable when the function returns. [`create`] refuses to overwrite a file; [`replace`]
+//! does overwrite. Secret keys are handled by the key file functions of `quipu_crypto` instead.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -12,61 +12,65 @@ use quipu_crypto::random::{self, RandomError};
 
 use crate::limits::MAX_FILE_BYTES;
 
-/// Why a file was not read or written.
+/// An error from reading or writing a file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileError {
-    /// Nothing is there.
-    #[error("{}: there is no such file; check the path", path.display())]
+    /// The file does not exist.
+    #[error("{}: no such file; check the path", path.display())]
     Missing {
-        /// The file.
+        /// The path of the missing file.
         path: PathBuf,
     },
-    /// Something is there already.
-    #[error("{}: exists already and is not written over; choose another name, or move it away", path.display())]
+    /// The file to be created already exists.
+    #[error(
+        "{}: already exists and will not be overwritten; choose another name, or move the existing file",
+        path.display()
+    )]
     Exists {
-        /// The file.
+        /// The path of the existing file.
         path: PathBuf,
     },
-    /// A folder, a device, a pipe.
+    /// The path is not a regular file: it is a directory, device or pipe, for example.
     #[error("{}: is not a regular file", path.display())]
     NotAFile {
-        /// What is not a file.
+        /// The rejected path.
         path: PathBuf,
     },
-    /// Longer than any file of the ceremony is.
-    #[error("{}: has more than {cap} bytes, so it is no file of the ceremony; check the path", path.display())]
+    /// The file is larger than [`MAX_FILE_BYTES`].
+    #[error("{}: is larger than the limit of {cap} bytes; check the path", path.display())]
     TooLong {
-        /// The file.
+        /// The path of the rejected file.
         path: PathBuf,
-        /// The most that is read.
+        /// The size limit in bytes.
         cap: usize,
     },
-    /// Not UTF-8.
+    /// The file is not valid UTF-8.
     #[error("{}: is not a text file (UTF-8); check the path", path.display())]
     NotText {
-        /// The file.
+        /// The path of the rejected file.
         path: PathBuf,
     },
-    /// The system refused or failed.
-    #[error("{}: cannot {action} it: {source}", path.display())]
+    /// An I/O operation failed.
+    #[error("{}: cannot {action} the file: {source}", path.display())]
     Io {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// "read" or "write".
+        /// The failed operation: "read" or "write".
         action: &'static str,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// No randomness for the name of the temporary file.
+    /// The operating system's random number generator failed to provide a name for the temporary file.
     #[error(transparent)]
     Random(#[from] RandomError),
 }
 
-/// The text in `path`, at most [`MAX_FILE_BYTES`] of it.
+/// Reads the file at `path` as UTF-8 text.
 ///
 /// # Errors
-/// Any of [`FileError`] but `Exists` and `Random`.
+/// Fails if the file is missing, is not a regular file, is larger than [`MAX_FILE_BYTES`] or is not UTF-8, or on an I/O
+/// error.
 pub fn read(path: &Path) -> Result<String, FileError> {
     let owned = || path.to_owned();
     let io = |source: io::Error| match source.kind() {
@@ -77,7 +81,7 @@ pub fn read(path: &Path) -> Result<String, FileError> {
             source,
         },
     };
-    // Asked before opening, for opening a pipe waits for its writer.
+    // Check the file type before opening, because opening a FIFO blocks until it has a writer.
     if !fs::metadata(path).map_err(io)?.is_file() {
         return Err(FileError::NotAFile { path: owned() });
     }
@@ -90,7 +94,7 @@ pub fn read(path: &Path) -> Result<String, FileError> {
     if file.metadata().map_err(io)?.len() > cap {
         return Err(too_long());
     }
-    // The file may grow while it is read: one byte more than allowed tells.
+    // The file may grow after the size check. Read one byte past the limit to detect that.
     let mut bytes = Vec::new();
     file.take(cap.saturating_add(1)).read_to_end(&mut bytes).map_err(io)?;
     if bytes.len() > MAX_FILE_BYTES {
@@ -99,12 +103,12 @@ pub fn read(path: &Path) -> Result<String, FileError> {
     String::from_utf8(bytes).map_err(|_| FileError::NotText { path: owned() })
 }
 
-/// Writes `text` into a new file `path` and returns when it is on the disk.
+/// Atomically creates the file `path` with `text` and fsyncs it.
 ///
 /// # Errors
-/// `Exists`, `Io` or `Random` of [`FileError`].
+/// Returns the `Exists`, `Io` or `Random` variant of [`FileError`].
 pub fn create(path: &Path, text: &str) -> Result<(), FileError> {
-    // A hard link is made only where the name is free, in one step: no window between asking and taking it.
+    // Creating a hard link fails atomically if the name exists, so there is no race between checking and creating.
     place(path, text, |temporary| match fs::hard_link(temporary, path) {
         // FAT, which USB sticks use, and some network file systems have no hard links.
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists && path.symlink_metadata().is_err() => {
@@ -114,11 +118,11 @@ pub fn create(path: &Path, text: &str) -> Result<(), FileError> {
     })
 }
 
-/// Puts `text` in the place of the file `path` in one step, whether or not it is there. For callers whose user asked
-/// for just that.
+/// Atomically creates or overwrites the file `path` with `text` and fsyncs it. Use it only if the user asked to modify
+/// that file.
 ///
 /// # Errors
-/// `Io` or `Random` of [`FileError`].
+/// Returns the `Io` or `Random` variant of [`FileError`].
 pub fn replace(path: &Path, text: &str) -> Result<(), FileError> {
     place(path, text, |temporary| fs::rename(temporary, path))
 }
@@ -138,7 +142,8 @@ fn place(path: &Path, text: &str, publish: impl FnOnce(&Path) -> io::Result<()>)
         .unwrap_or(Path::new("."));
     let temporary = folder.join(format!(".quipu-{}.tmp", hex::encode(random::bytes::<8>()?)));
     let written = write_synced(&temporary, text).and_then(|()| publish(&temporary));
-    // Gone already after a rename; after a failure it is ours and of no use. The first error is the one told.
+    // Remove the temporary file, which remains after a hard link or a failure. Ignore errors: after a rename it is
+    // already gone, and an earlier error matters more.
     let _ = fs::remove_file(&temporary);
     written.map_err(io)?;
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(io)

@@ -1,7 +1,7 @@
-//! Keeps findings: what is wrong or missing in a file of the ceremony, where, and what to do about it.
+//! Diagnostics for genesis, organisation and node files: what is wrong, where it is, and how to fix it.
 //!
-//! Invariants: whoever judges a file collects every finding and does not stop at the first; each names its place by
-//! table, number, name and field; [`Problem::code`] is stable, its text is not.
+//! Parsing and validation collect all diagnostics instead of stopping at the first. Each one gives its location by
+//! table, entry number, entry name and field. [`GenesisProblem::code`] is stable; the message text is not.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,13 +9,13 @@ use std::fmt;
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::KeyError;
 
-/// Longest part of a text from a file that is repeated in a message, letters.
+/// The maximum number of characters of a value that a message quotes.
 const SHOWN: usize = 48;
 
-/// Most findings of one file that are kept.
+/// The maximum number of diagnostics that one collector retains.
 const MAX_FINDINGS: usize = 1000;
 
-/// Where in a file: `[[node]] 2 "beta", key`.
+/// The location of a problem in a TOML file, displayed as, for example, `[[node]] 2 "beta", key`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     table: &'static str,
@@ -24,13 +24,13 @@ pub struct Place {
 }
 
 impl Place {
-    /// The top of the file, above all tables.
+    /// Returns the location of the file's top level, outside any table.
     #[must_use]
     pub fn top() -> Self {
         Self::default()
     }
 
-    /// A table that stands once.
+    /// Returns the location of the single table `[table]`.
     #[must_use]
     pub fn table(table: &'static str) -> Self {
         Self {
@@ -39,7 +39,8 @@ impl Place {
         }
     }
 
-    /// Entry `index`, from 0, of a table that repeats, and the name that it has.
+    /// Returns the location of the entry called `name` in the array `[[table]]`. `index` counts from 0 but is displayed
+    /// from 1.
     #[must_use]
     pub fn entry(table: &'static str, index: usize, name: &str) -> Self {
         Self {
@@ -49,7 +50,7 @@ impl Place {
         }
     }
 
-    /// A field there.
+    /// Returns the location of `field` within this table or entry.
     #[must_use]
     pub fn field(&self, field: impl Into<String>) -> Self {
         Self {
@@ -74,7 +75,7 @@ impl fmt::Display for Place {
     }
 }
 
-/// A text from a file as a message shows it: shortened, without control characters.
+/// Displays a value from a file in quotes, truncated and with control characters escaped.
 struct Shown<'a>(&'a str);
 
 impl Shown<'_> {
@@ -93,131 +94,136 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
-/// What is wrong. The text says what it is and what to do.
+/// A problem in a genesis, organisation or node file. Its message is written to follow a [`TomlLocation`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Problem {
-    /// Not TOML at all.
-    #[error("line {line}, column {column}: this is not TOML: {message}")]
+    /// The file is not valid TOML.
+    #[error("line {line}, column {column}: invalid TOML: {message}")]
     Syntax {
-        /// From 1.
+        /// The line of the error, counted from 1.
         line: usize,
-        /// From 1.
+        /// The column of the error, counted from 1.
         column: usize,
-        /// What the parser says.
+        /// The TOML parser's message.
         message: String,
     },
-    /// A format that this program does not know.
+    /// The file's format version is not supported.
     #[error("is {found}, but this program reads formats 1 to {latest}; use the version of quipu that wrote the file")]
     UnknownFormat {
-        /// What the file says.
+        /// The format version in the file.
         found: i64,
-        /// The last one that is known for such a file.
+        /// The newest supported version for this kind of file.
         latest: u8,
     },
-    /// A field or table that must be there is not.
+    /// A required field or table is missing. The payload is an example of it.
     #[error("is missing; add it: {0}")]
     Missing(&'static str),
-    /// A field or table that nothing reads.
-    #[error("there is no such field here; correct its spelling or remove it (known: {0})")]
+    /// A field or table is not recognised. The payload lists the known fields.
+    #[error("unknown field; correct its spelling or remove it (known: {0})")]
     UnknownField(String),
-    /// A value of the wrong kind.
+    /// A value has the wrong TOML type.
     #[error("is {found}, but must be {expected}")]
     WrongType {
-        /// What it is, in TOML's words.
+        /// A description of the actual type.
         found: &'static str,
-        /// What it must be.
+        /// A description of the required type.
         expected: &'static str,
     },
-    /// A text that does not say what it should.
+    /// A value cannot be parsed.
     #[error("{} is not {expected}", Shown(.found))]
     Unreadable {
-        /// What the file says.
+        /// The value in the file.
         found: String,
-        /// What it must be, with an example.
+        /// A description of the required syntax.
         expected: &'static str,
     },
-    /// A key that may not be enrolled.
+    /// A public key is not a canonically encoded point of prime order.
     #[error(transparent)]
     Key(KeyError),
-    /// A name with other letters, or of a wrong length.
+    /// A name has invalid characters or an invalid length.
     #[error("{} is not a name; a name has 1 to 64 of the letters a-z, 0-9, '-', '_', '.'", Shown(.0))]
     Name(String),
-    /// Something that must be unique is there twice.
-    #[error("is the same as that of {first}; give each its own")]
+    /// A value that must be unique appears more than once.
+    #[error("duplicates {first}; the values must be unique")]
     Repeated {
-        /// Who has it first.
+        /// The location of the earlier occurrence.
         first: Box<Place>,
     },
-    /// A list names the same twice.
-    #[error("names {} twice; remove one", Shown(.0))]
+    /// A list contains the same item twice.
+    #[error("lists {} twice; remove one", Shown(.0))]
     NamedTwice(String),
-    /// A name that nobody has.
-    #[error("names the {kind} {}, but {missing}; correct it or add one", Shown(.name))]
+    /// A reference to an organisation, role or member that does not exist.
+    #[error("refers to the {kind} {}, but {missing}; correct it or add one", Shown(.name))]
     Unresolved {
-        /// Organisation, role or member.
+        /// The kind of reference: "organisation", "role" or "member".
         kind: &'static str,
-        /// The name.
+        /// The name that could not be resolved.
         name: String,
-        /// What there is not.
+        /// The part of the message that explains what is missing.
         missing: &'static str,
     },
-    /// More than the format allows.
-    #[error("there are {count}, but at most {cap} are allowed")]
+    /// A list has more entries than the format allows.
+    #[error("has {count} entries, but at most {cap} are allowed")]
     TooMany {
-        /// How many.
+        /// The number of entries.
         count: usize,
-        /// How many may be.
+        /// The maximum number of entries.
         cap: usize,
     },
-    /// A number outside its range.
+    /// A number is out of range.
     #[error("is {found}, but must be from {least} to {most}")]
     OutOfRange {
-        /// What it is.
+        /// The value in the file.
         found: u64,
-        /// The smallest allowed.
+        /// The minimum allowed value.
         least: u64,
-        /// The largest allowed.
+        /// The maximum allowed value.
         most: u64,
     },
-    /// An incarnation of zeros: nobody drew it.
-    #[error("is zero, so nobody drew it; take the one from the file that `quipu-node init` wrote")]
+    /// A node's incarnation is all zeros, so it was not randomly generated.
+    #[error("must not be zero; copy it from the node.pub.toml that `quipu-node init` wrote")]
     ZeroIncarnation,
-    /// An address that nobody else can reach.
-    #[error("{} is no address that others can connect to; give the one by which they reach this node", Shown(.0))]
+    /// A node's address is a wildcard address such as `0.0.0.0`, which other nodes cannot connect to.
+    #[error("{} is a wildcard address; use an address at which other nodes can reach this node", Shown(.0))]
     Unreachable(String),
-    /// No organisation at all.
-    #[error("there is none; a network needs at least one [[organisation]]")]
+    /// The genesis has no organisations.
+    #[error("none is defined; a network needs at least one [[organisation]]")]
     NoOrganisation,
-    /// Nobody who orders.
-    #[error("none has the role \"voter\"; a network needs at least one node that votes")]
+    /// The genesis has no voter.
+    #[error("no node has the role \"voter\"; a network needs at least one voter")]
     NoVoter,
-    /// Block 0 would be longer than a block may be.
-    #[error("all of it takes {length} bytes in block 0, but at most {cap} fit; enrol some later, by a change")]
+    /// The membership does not fit in block 0.
+    #[error(
+        "the membership takes {length} bytes, but at most {cap} fit in block 0; remove some entries and add \
+         them once the network is running"
+    )]
     TooLong {
-        /// How long it is.
+        /// The size of the encoded membership in bytes.
         length: usize,
-        /// How long it may be.
+        /// The size limit in bytes.
         cap: usize,
     },
-    /// An organisation that has not signed.
-    #[error("has not signed yet; its administrator checks the file and runs `quipu genesis sign`")]
+    /// An organisation has not signed the genesis.
+    #[error("has not signed yet; its administrator must review the file and run `quipu genesis sign`")]
     Unsigned,
-    /// A signature over what the file said before.
-    #[error("signed network {signed}, but the file now says {now}: it was edited afterwards; have it signed again")]
+    /// A signature is valid, but for an earlier version of the file.
+    #[error(
+        "is for network {signed}, but the file was edited afterwards and now defines {now}; it must be signed again"
+    )]
     Stale {
-        /// What the organisation signed.
+        /// The network id that the organisation signed.
         signed: NetworkId,
-        /// What the file says now.
+        /// The network id of the file's current content.
         now: NetworkId,
     },
-    /// A signature that its organisation's key did not make.
-    #[error("was not made by the key of this organisation, or is damaged; have it signed again with the right key")]
+    /// A signature does not verify under its organisation's key.
+    #[error("does not verify under this organisation's key; its administrator must sign again")]
     WrongSignature,
 }
 
 impl Problem {
-    /// Stable code of the problem, for programs.
+    /// Returns the problem's stable, machine-readable code.
     #[must_use]
     pub const fn code(&self) -> &'static str {
         match self {
@@ -246,12 +252,12 @@ impl Problem {
     }
 }
 
-/// One thing that is wrong or missing.
+/// A problem in a genesis, organisation or node file, together with its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// Where.
+    /// The table, entry and field that has the problem.
     pub place: Place,
-    /// What, and what to do.
+    /// The problem, whose message also suggests a fix.
     pub problem: Problem,
 }
 
@@ -261,7 +267,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Collects findings, at most [`MAX_FINDINGS`]: a file of a million mistakes is no worse than one of a thousand.
+/// Collects up to [`MAX_DIAGNOSTICS`] diagnostics and drops the rest, which bounds memory use and output.
 #[derive(Debug, Default)]
 pub(crate) struct Collector(Vec<Finding>);
 
@@ -272,7 +278,8 @@ impl Collector {
         }
     }
 
-    /// Adds what another reading found, but not where something was found already: a stand-in has mistakes of its own.
+    /// Adds the diagnostics from validation, except at locations that already have one. Those fields may hold
+    /// placeholders, whose validation errors would be misleading.
     pub(crate) fn add_elsewhere(&mut self, others: Vec<Finding>) {
         let known: BTreeSet<Place> = self.0.iter().map(|finding| finding.place.clone()).collect();
         for finding in others {
@@ -291,15 +298,15 @@ impl Collector {
     }
 }
 
-/// All that is wrong or missing, one a line. Never empty.
+/// A non-empty list of diagnostics, displayed one per line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Findings(Vec<Finding>);
 
 impl Findings {
-    /// `value` if nothing was found.
+    /// Returns `Ok(value)` if `findings` is empty.
     ///
     /// # Errors
-    /// The findings where there are any.
+    /// Returns the diagnostics if there are any.
     pub(crate) fn none_or<T>(findings: Vec<Finding>, value: T) -> Result<T, Self> {
         if findings.is_empty() {
             Ok(value)
@@ -312,13 +319,13 @@ impl Findings {
         self.0.append(&mut more.0);
     }
 
-    /// Each of them, to keep.
+    /// Converts the list into a vector.
     #[must_use]
     pub fn into_vec(self) -> Vec<Finding> {
         self.0
     }
 
-    /// Each of them.
+    /// Returns the diagnostics as a slice.
     #[must_use]
     pub fn as_slice(&self) -> &[Finding] {
         &self.0

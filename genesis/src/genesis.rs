@@ -1,7 +1,7 @@
-//! Keeps the genesis in its canonical form: what the network id is the hash of, and what block 0 follows from.
+//! The canonical form of a genesis, from which the network id and block 0 are derived.
 //!
-//! Invariants: a [`Genesis`] has passed every rule, its lists are sorted and unique, so equal definitions have equal
-//! bytes whatever the order of their files; signatures are no part of it. Leaves them to `ceremony`.
+//! A [`Genesis`] has passed validation, and its lists are sorted and free of duplicates. Equal definitions therefore
+//! encode to the same bytes, whatever the order in their files. The organisations' signatures are not part of it.
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{NetworkId, TimeMs};
@@ -15,14 +15,15 @@ use crate::block;
 use crate::document::GenesisDocument;
 use crate::finding::{Finding, Findings, Place, Problem};
 
-/// What block 0 has beyond its membership and header, bytes, generously: lengths and variant numbers.
+/// A generous allowance, in bytes, for the length prefixes and enum tags in block 0, on top of its header and
+/// membership.
 const BLOCK_MARGIN: usize = 64;
 
-/// The definition of a network: sound, sorted, without signatures.
+/// A validated network definition in canonical order, without signatures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Genesis(Canonical);
 
-/// The canonical bytes are the postcard encoding of this.
+/// The content of a genesis. Its postcard encoding is what the network id hashes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Canonical {
     version: u8,
@@ -32,10 +33,10 @@ struct Canonical {
 }
 
 impl Genesis {
-    /// The genesis that `document` presents.
+    /// Validates `document` and converts it to canonical form. Signatures are not checked.
     ///
     /// # Errors
-    /// All that is wrong with it.
+    /// Returns all problems in the definition.
     pub fn new(document: &GenesisDocument) -> Result<Self, Findings> {
         Findings::none_or(document.findings(), ())?;
         let mut membership = document.membership.clone();
@@ -68,43 +69,43 @@ impl Genesis {
         }))
     }
 
-    /// The format of the chain: the version of all its headers.
+    /// Returns the chain format, which is the version of every block header.
     #[must_use]
     pub fn format(&self) -> u8 {
         self.0.version
     }
 
-    /// What the network is called.
+    /// Returns the name of the network.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0.name
     }
 
-    /// The time of block 0.
+    /// Returns the timestamp of block 0.
     #[must_use]
     pub fn time(&self) -> TimeMs {
         self.0.time
     }
 
-    /// Who takes part under which rules.
+    /// Returns the initial membership: organisations, members, namespaces, nodes and parameters.
     #[must_use]
     pub fn membership(&self) -> &Membership {
         &self.0.membership
     }
 
-    /// The canonical bytes: version, name, time, membership, in postcard.
+    /// Returns the canonical bytes: the postcard encoding of the version, name, time and membership.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(&self.0)
     }
 
-    /// Names the network for ever.
+    /// Computes the permanent network id, which is the hash of the canonical bytes.
     #[must_use]
     pub fn network_id(&self) -> NetworkId {
         NetworkId(Hash::of(Context::Network, &[&self.encode()]))
     }
 
-    /// Block 0, a pure function of the genesis.
+    /// Builds block 0, which is a pure function of the genesis.
     #[must_use]
     pub fn block(&self) -> Block {
         block::zero(self)

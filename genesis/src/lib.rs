@@ -1,38 +1,47 @@
-//! # quipu-genesis: who takes part, under which rules, and who agreed to it
+//! The genesis of a Quipu network: its file format, its validation and the signing ceremony.
 //!
-//! A network begins with a text that people can read and argue about: [`GenesisDocument`], a TOML file. What counts is
-//! the [`Genesis`] that it yields: sound, sorted, in bytes that are the same whoever wrote the file. Its hash is the
-//! network's id, to which every signature of the ledger is bound, and block 0 follows from it and from nothing else.
+//! A network starts from a TOML file, a [`GenesisDocument`], which lists the organisations, members, nodes, namespaces
+//! and parameters. Validating the document yields a [`Genesis`], a canonical form that does not depend on comments,
+//! spacing or table order. Its hash is the network id, to which every signature in the ledger is bound. Block 0 is
+//! derived from the genesis alone.
 //!
-//! Nobody hands over a secret to make one:
+//! # The ceremony
 //!
-//! 1. `quipu-node init` draws each node's key and incarnation and writes its public half, a [`NodeFile`];
-//! 2. each organisation puts its administrator's public key, its members and its nodes into an [`OrganisationFile`];
-//! 3. someone, anyone, assembles the files: [`ceremony::assemble`]. The same files yield the same genesis;
-//! 4. each organisation reads the result and signs the network id: [`ceremony::sign`]. Copies that were signed apart
-//!    are put together again: [`ceremony::merge`];
-//! 5. [`ceremony::check`] says exactly what is missing or wrong, all of it; [`ceremony::read_complete`] is how a node
-//!    or an auditor takes a genesis: it refuses one that is not sound and signed by every organisation.
+//! The organisations create the genesis together and exchange only public files:
 //!
-//! | module | keeps |
-//! | --- | --- |
-//! | [`document`] | the genesis file: reading and writing |
-//! | [`genesis`] | the canonical form, the network id, block 0 |
-//! | [`parties`] | what nodes and organisations hand over |
-//! | [`ceremony`] | assemble, sign, merge, check, require |
-//! | [`development`] | the genesis of a development network, by the same steps |
-//! | [`finding`] | what is wrong, where, and what to do about it |
-//! | [`text`] | text forms of times, grants, addresses and names |
-//! | [`file`](mod@file) | files: measured before they are read, atomic, never written over unasked |
-//! | [`limits`] | limits of files and names |
+//! 1. `quipu-node init` generates a node's key and incarnation (the random id of its data directory) and writes the
+//!    public details to a [`NodeFile`].
+//! 2. Each organisation lists its administrator's public key, its members and its nodes in an [`OrganisationFile`].
+//! 3. Any party combines those files with [`ceremony::assemble`]. The same inputs always give the same genesis.
+//! 4. Each organisation reviews the result and signs the network id with [`ceremony::sign`]. [`ceremony::merge`]
+//!    combines copies that were signed separately, and [`ceremony::check`] lists all errors and missing signatures.
+//! 5. Nodes and auditors load the file with [`ceremony::read_complete`], which rejects a genesis that is invalid or not
+//!    signed by every organisation.
 //!
-//! `docs/founding.md` describes the procedure for operators. This crate applies the following rules and defaults:
+//! `docs/founding.md` describes the procedure for operators.
+//!
+//! # Rules and defaults
 //!
 //! - Names use the same characters as namespaces, and a public key may appear only once in the file.
-//! - A genesis needs at least one organisation and one voter. Members and namespaces are optional. Slots start at 1.
+//! - A genesis needs at least one organisation and one voter. Members and namespaces are optional. Slots (node ids) are
+//!   assigned from 1.
 //! - In a new genesis, `approvals` defaults to more than half of the organisations. `certificates` defaults to on,
 //!   because membership changes need them, and so does `state_proofs`, because it cannot be enabled later.
 //! - No defaults apply when a file is read: every value that determines the network id must be in the file.
+//!
+//! # Modules
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | [`document`] | Reading and writing the genesis file |
+//! | [`genesis`] | The canonical form, the network id and block 0 |
+//! | [`parties`] | The public files of nodes and organisations |
+//! | [`ceremony`] | Assembling, signing, merging and checking a genesis |
+//! | [`development`] | The genesis of a development network |
+//! | [`finding`] | Diagnostics with a location and a suggested fix |
+//! | [`text`] | Text forms of times, grants, addresses and names |
+//! | [`file`](mod@file) | Size-limited reads and atomic writes |
+//! | [`limits`] | Size limits and default parameters |
 #![forbid(unsafe_code)]
 
 mod block;

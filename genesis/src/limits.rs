@@ -1,31 +1,34 @@
-//! Keeps the limits of genesis files and of the names in them. Those of the data are in `quipu_ledger::limits`.
+//! Limits on genesis files and their fields, and the default network parameters.
 //!
-//! Invariant: a file is measured before it is read, so nobody's file decides what is allocated.
+//! A file's size is checked before it is read, so an untrusted file cannot cause an unbounded allocation. The limits on
+//! transactions and blocks are defined in `quipu_ledger`.
 
 use quipu_ledger::limits::MAX_LIFETIME_RANGE_MS;
 
-/// Longest file of the ceremony, bytes: genesis, organisation and node files alike.
+/// The maximum size of a genesis, organisation or node file, in bytes.
 pub const MAX_FILE_BYTES: usize = 1024 * 1024;
-/// Longest name of a network, organisation, member, node or role, bytes.
+/// The maximum length of the name of a network, organisation, member, node or role, in bytes.
 pub const MAX_NAME_BYTES: usize = 64;
-/// Most roles of one member.
+/// The maximum number of roles per member.
 pub const MAX_ROLES: usize = 64;
-/// Most grants of one namespace.
+/// The maximum number of write grants per namespace.
 pub const MAX_GRANTS: usize = 256;
-/// Longest `host:port`, bytes: a domain name has at most 253 letters.
+/// The maximum length of `host:port` in bytes. It allows for a domain name of 253 characters.
 pub const MAX_ADDRESS_BYTES: usize = 260;
-/// Latest time that a genesis may name: the end of the year 9998, which still has a text form.
+/// The latest allowed genesis time in Unix milliseconds: the end of the year 9998, which can still be formatted as RFC
+/// 3339.
 pub const MAX_TIME_MS: u64 = 253_370_764_799_999;
 
-/// The `max_lifetime` that a new genesis gets: ten minutes. Every node remembers the ids of that long.
+/// The default `max_lifetime` of a transaction: ten minutes. Nodes remember transaction ids for up to this long to
+/// reject replays.
 pub const DEFAULT_MAX_LIFETIME_MS: u64 = 600_000;
 
-/// Whether a new genesis asks for commit certificates. On: a network without them can never change its membership, and
-/// so never switch them on.
+/// Commit certificates are on by default. A network without them cannot change its membership, so it can never enable
+/// them later.
 pub const DEFAULT_CERTIFICATES: bool = true;
 
-/// Whether a new genesis asks for the state journal. On: it cannot begin later, and who does not trust the nodes needs
-/// it for every value that is read.
+/// State proofs are on by default. The authenticated state journal behind them cannot be enabled later, and a client
+/// that does not trust the nodes needs it to verify the values it reads.
 pub const DEFAULT_STATE_PROOFS: bool = true;
 
 const _: () = assert!(DEFAULT_MAX_LIFETIME_MS >= *MAX_LIFETIME_RANGE_MS.start());

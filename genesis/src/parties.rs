@@ -1,7 +1,7 @@
-//! Keeps what each party hands over in the ceremony: the public file of a node, and that of an organisation.
+//! The public node and organisation files that are exchanged in the genesis ceremony.
 //!
-//! Invariants: no secret is ever in them; each party writes its own file alone, and what is wrong in it is found at its
-//! own desk ([`OrganisationFile::check`]), before others build on it.
+//! They contain no secrets. Each party writes its own file and can validate it locally, with
+//! [`OrganisationFile::check`] or [`NodeFile::check`], before sending it to the others.
 
 use std::path::Path;
 
@@ -16,48 +16,49 @@ use crate::finding::{Collector, Finding, Findings, Place};
 use crate::rules::Rules;
 use crate::{entries, writer};
 
-/// The only format of these files so far.
+/// The format version of node and organisation files.
 pub(crate) const PARTY_FORMAT: u8 = 1;
 
-/// The public half of a node, as `quipu-node init` writes it.
+/// The public details of a node, as `quipu-node init` writes them to `node.pub.toml`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeFile {
-    /// What it is called, unique in the network.
+    /// The node's name, which must be unique in the network.
     pub name: String,
-    /// Its signing and transport key.
+    /// The node's public key, used both for signatures and for TLS.
     pub key: PublicKey,
-    /// Its data directory.
+    /// The random id of the node's data directory.
     pub incarnation: Incarnation,
-    /// `host:port` of its QUIC endpoint, as others reach it.
+    /// The `host:port` at which other nodes and clients reach the node's QUIC endpoint.
     pub address: String,
 }
 
-/// What one organisation brings to the network.
+/// One organisation's contribution to a genesis: its administrator key, members and nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrganisationFile {
-    /// Its name, unique in the network.
+    /// The organisation's name, which must be unique in the network.
     pub name: String,
-    /// The key of its administrator, who will sign the genesis.
+    /// The public key of the administrator, who signs the genesis.
     pub key: PublicKey,
-    /// Who may send transactions on its behalf; their `organisation` is this one's name.
+    /// The organisation's members, which may submit transactions. Their `organisation` field is this organisation's
+    /// name.
     pub members: Vec<Member>,
-    /// Its nodes, and whether each votes.
+    /// The organisation's nodes, each as a voter or a learner.
     pub nodes: Vec<(NodeFile, NodeRole)>,
 }
 
 impl NodeFile {
-    /// Reads the file `path`.
+    /// Reads and validates the node file at `path`.
     ///
     /// # Errors
-    /// [`ReadError`] where it is not a sound node file.
+    /// Returns [`ReadError`] if the file is unreadable or invalid.
     pub fn read(path: &Path) -> Result<Self, ReadError> {
         ReadError::reading(path, Self::parse)
     }
 
-    /// Reads a node file from its text and checks it.
+    /// Parses and validates a node file.
     ///
     /// # Errors
-    /// All that is wrong in it.
+    /// Returns all problems in the file.
     pub fn parse(text: &str) -> Result<Self, Findings> {
         let mut findings = Collector::default();
         let mut top = Fields::new(Place::top(), fields::parse(text)?, &mut findings);
@@ -77,7 +78,7 @@ impl NodeFile {
         }
     }
 
-    /// What is wrong with the entries themselves.
+    /// Validates the node's fields and returns all problems.
     #[must_use]
     pub fn check(&self) -> Vec<Finding> {
         let mut rules = Rules::of("");
@@ -86,7 +87,7 @@ impl NodeFile {
         rules.findings.into_vec()
     }
 
-    /// The node as a membership lists it.
+    /// Converts the file into a membership entry.
     pub(crate) fn node(&self, slot: Slot, organisation: &str, role: NodeRole) -> Node {
         Node {
             slot,
@@ -99,23 +100,23 @@ impl NodeFile {
         }
     }
 
-    /// The text of the file.
+    /// Formats the node file as TOML.
     #[must_use]
     pub fn to_toml(&self) -> String {
         writer::node(self)
     }
 
-    /// Writes a new file.
+    /// Writes the node file to a new file at `path`.
     ///
     /// # Errors
-    /// Where there is a file already, or the system fails.
+    /// Fails if the file already exists, or on an I/O error.
     pub fn write(&self, path: &Path) -> Result<(), FileError> {
         file::create(path, &self.to_toml())
     }
 }
 
 impl OrganisationFile {
-    /// An organisation that brings only its administrator so far.
+    /// Creates an organisation with this administrator key and no members or nodes.
     #[must_use]
     pub fn new(name: impl Into<String>, key: PublicKey) -> Self {
         Self {
@@ -146,18 +147,18 @@ impl OrganisationFile {
         self
     }
 
-    /// Reads the file `path`.
+    /// Reads and validates the organisation file at `path`.
     ///
     /// # Errors
-    /// [`ReadError`] where it is not a sound organisation file.
+    /// Returns [`ReadError`] if the file is unreadable or invalid.
     pub fn read(path: &Path) -> Result<Self, ReadError> {
         ReadError::reading(path, Self::parse)
     }
 
-    /// Reads an organisation file from its text and checks it.
+    /// Parses and validates an organisation file.
     ///
     /// # Errors
-    /// All that is wrong in it.
+    /// Returns all problems in the file.
     pub fn parse(text: &str) -> Result<Self, Findings> {
         let mut findings = Collector::default();
         let mut top = Fields::new(Place::top(), fields::parse(text)?, &mut findings);
@@ -176,7 +177,8 @@ impl OrganisationFile {
         Findings::none_or(findings.into_vec(), file)
     }
 
-    /// What is wrong with the entries themselves. Whether they fit those of others shows when the genesis is assembled.
+    /// Validates this file alone and returns all problems. Conflicts with other organisations are detected when the
+    /// assembled genesis is checked.
     #[must_use]
     pub fn check(&self) -> Vec<Finding> {
         let mut rules = Rules::of(&self.name);
@@ -187,7 +189,7 @@ impl OrganisationFile {
         rules.findings.into_vec()
     }
 
-    /// Its nodes in slots from `first` on.
+    /// Converts the nodes into membership entries with consecutive slots, starting at `first`.
     pub(crate) fn nodes_from(&self, first: Slot) -> Vec<Node> {
         let slots = std::iter::successors(Some(first), |slot| Some(slot.next()));
         self.nodes
@@ -197,16 +199,16 @@ impl OrganisationFile {
             .collect()
     }
 
-    /// The text of the file.
+    /// Formats the organisation file as TOML.
     #[must_use]
     pub fn to_toml(&self) -> String {
         writer::organisation(self)
     }
 
-    /// Writes a new file.
+    /// Writes the organisation file to a new file at `path`.
     ///
     /// # Errors
-    /// Where there is a file already, or the system fails.
+    /// Fails if the file already exists, or on an I/O error.
     pub fn write(&self, path: &Path) -> Result<(), FileError> {
         file::create(path, &self.to_toml())
     }

@@ -1,9 +1,11 @@
-//! Keeps what makes a definition sound: every name, key, slot and address once, every reference resolved, every number
-//! in its range, at least one organisation and one voter.
+//! Validation of a network definition.
 //!
-//! Invariant: looks at everything and finds all that is wrong; whatever passes is a genesis. A key stands once in the
-//! whole file: a key of two uses would let the holder of one act in the other.
-//! See `docs/consensus.md`, "Node identity", for slots, keys and incarnations.
+//! Names, keys, slots, incarnations and addresses must be unique, references must resolve, and numbers must be in
+//! range. There must be at least one organisation and one voter. Validation reports all problems instead of stopping at
+//! the first.
+//!
+//! A key may appear only once in the whole file, because a key with two uses would let its holder act in both. See
+//! `docs/consensus.md`, "Node identity", for slots, keys and incarnations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +19,7 @@ use crate::finding::{Collector, Finding, Place, Problem};
 use crate::limits::{MAX_GRANTS, MAX_ROLES, MAX_TIME_MS};
 use crate::text;
 
-/// All that is wrong with `document`, signatures aside.
+/// Returns all problems in the definition. Signatures are not checked.
 pub(crate) fn check(document: &GenesisDocument) -> Vec<Finding> {
     let membership = &document.membership;
     let mut rules = Rules::default();
@@ -47,18 +49,19 @@ pub(crate) fn check(document: &GenesisDocument) -> Vec<Finding> {
     rules.findings.into_vec()
 }
 
-/// What was seen so far, and what was found.
+/// The state of one validation pass: the keys and organisations seen so far, and the diagnostics.
 #[derive(Default)]
 pub(crate) struct Rules {
     pub(crate) findings: Collector,
-    /// Every key that may be enrolled, and where it stands first.
+    /// Each valid key seen so far, with the location of its first occurrence.
     keys: BTreeMap<PublicKey, Place>,
-    /// Names of organisations, for those who refer to them. Every name passes in a file of one organisation.
+    /// The known organisation names, for resolving references. For a node or organisation file, this is only the file's
+    /// owner.
     organisations: BTreeSet<String>,
 }
 
 impl Rules {
-    /// Rules for a file in which all belongs to `organisation`.
+    /// Creates a validator for a file whose entries all belong to `organisation`.
     pub(crate) fn of(organisation: &str) -> Self {
         Self {
             organisations: BTreeSet::from([organisation.to_owned()]),
@@ -86,8 +89,8 @@ impl Rules {
         }
     }
 
-    /// Whether `name` is no organisation. Where there is none at all, that is the one finding, and not one for each
-    /// who refers to one.
+    /// Returns whether `name` refers to an undefined organisation. Returns false if there are no organisations at all,
+    /// so that this is reported once instead of at every reference.
     fn is_unknown(&self, name: &str) -> bool {
         !self.organisations.is_empty() && !self.organisations.contains(name)
     }
@@ -129,7 +132,7 @@ impl Rules {
         let place = Place::table("parameters");
         let (least, most) = MAX_LIFETIME_RANGE_MS.into_inner();
         self.range(place.field("max_lifetime"), parameters.max_lifetime_ms, least, most);
-        // At least one, and not more than could ever sign.
+        // At least one approval is required, and no more than there are organisations.
         let most = if organisations == 0 { usize::MAX } else { organisations };
         let most = u64::try_from(most).unwrap_or(u64::MAX);
         self.range(place.field("approvals"), u64::from(parameters.approvals), 1, most);
@@ -253,7 +256,7 @@ impl Rules {
         }
     }
 
-    /// What can be said of a node by itself.
+    /// Checks a node's own fields, and that its key is not used elsewhere.
     pub(crate) fn node(&mut self, place: &Place, node: &Node) {
         self.name(place, &node.name);
         self.organisation(place, &node.organisation);
@@ -267,7 +270,7 @@ impl Rules {
     }
 }
 
-/// Finds a value that was seen before.
+/// Records `value` in `seen`, or reports a duplicate if it is already there.
 fn once<T: Ord>(seen: &mut BTreeMap<T, Place>, findings: &mut Collector, value: T, place: Place) {
     if let Some(first) = seen.get(&value) {
         findings.push(

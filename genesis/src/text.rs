@@ -1,7 +1,7 @@
-//! Keeps the text forms of single values in files of the ceremony: times, lifetimes, grants, keys, addresses.
+//! Text forms of the scalar values in genesis files: times, durations, grants, keys, names and addresses.
 //!
-//! Invariant: what a writer here writes, its reader reads back as the same value. A reader tells what it expected, with
-//! an example. Leaves to `rules` what depends on other entries.
+//! Each `read_` function accepts the output of the matching `write_` function, and its error describes the expected
+//! syntax. Checks that depend on other entries are done later, during validation.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -16,7 +16,7 @@ use quipu_ledger::operation::Namespace;
 use crate::finding::Problem;
 use crate::limits::{MAX_ADDRESS_BYTES, MAX_NAME_BYTES};
 
-/// Units of a lifetime, the largest first, and their milliseconds.
+/// Duration units with their length in milliseconds, largest first.
 const UNITS: [(&str, u64); 5] = [
     ("d", 86_400_000),
     ("h", 3_600_000),
@@ -32,7 +32,8 @@ fn unreadable(found: &str, expected: &'static str) -> Problem {
     }
 }
 
-/// The time as RFC 3339 in UTC with at most milliseconds; as a number where it is too late for a text form.
+/// Formats a time as RFC 3339 in UTC with up to millisecond precision. A time too large for that is formatted as Unix
+/// milliseconds.
 #[must_use]
 pub fn write_time(time: TimeMs) -> String {
     let timestamp = i64::try_from(time.get())
@@ -41,7 +42,7 @@ pub fn write_time(time: TimeMs) -> String {
     timestamp.map_or_else(|| time.to_string(), |timestamp| timestamp.to_string())
 }
 
-/// Reads RFC 3339 with an offset, or milliseconds since 1970.
+/// Parses an RFC 3339 time with an offset, or Unix milliseconds.
 pub(crate) fn read_time(text: &str) -> Result<TimeMs, Problem> {
     let expected = "a time after 1970 in RFC 3339 to the millisecond, like \"2026-11-23T12:00:00Z\"";
     if text.bytes().all(|byte| byte.is_ascii_digit())
@@ -51,14 +52,14 @@ pub(crate) fn read_time(text: &str) -> Result<TimeMs, Problem> {
     }
     let timestamp: Timestamp = text.parse().map_err(|_| unreadable(text, expected))?;
     let ms = u64::try_from(timestamp.as_millisecond()).map_err(|_| unreadable(text, expected))?;
-    // What is finer than the format would be lost without a word.
+    // Reject sub-millisecond precision instead of silently dropping it.
     if timestamp.subsec_nanosecond() % 1_000_000 != 0 {
         return Err(unreadable(text, expected));
     }
     Ok(TimeMs(ms))
 }
 
-/// A length of time in its largest whole unit: `10min`.
+/// Formats a duration in the largest unit that divides it exactly, such as `10min`.
 #[must_use]
 pub fn write_lifetime(ms: u64) -> String {
     let whole = UNITS.iter().find(|(_, unit)| ms != 0 && ms.is_multiple_of(*unit));
@@ -68,9 +69,9 @@ pub fn write_lifetime(ms: u64) -> String {
     }
 }
 
-/// Reads a whole number with its unit, or milliseconds.
+/// Parses a duration: an integer with a unit, or without a unit for milliseconds.
 pub(crate) fn read_lifetime(text: &str) -> Result<u64, Problem> {
-    let expected = "a length of time: a whole number of ms, s, min, h or d, like \"10min\"";
+    let expected = "a duration: an integer followed by ms, s, min, h or d, like \"10min\"";
     let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at_checked(digits).unwrap_or((text, ""));
     let unit = unit.trim_start();
@@ -84,7 +85,7 @@ pub(crate) fn read_lifetime(text: &str) -> Result<u64, Problem> {
         .ok_or_else(|| unreadable(text, expected))
 }
 
-/// A grant as files write it: `everyone`, `role:writer`, `organisation:acme`, `member:clerk`.
+/// Formats a write grant, such as `everyone`, `role:writer`, `organisation:acme` or `member:clerk`.
 #[must_use]
 pub fn write_grant(grant: &Grant) -> String {
     match grant {
@@ -95,10 +96,11 @@ pub fn write_grant(grant: &Grant) -> String {
     }
 }
 
-/// Reads a grant. For files, and for options of the command line.
+/// Parses a write grant from a file or a command-line option.
 ///
 /// # Errors
-/// [`Problem::Unreadable`], or [`Problem::Name`] where what is named cannot be a name.
+/// Returns [`GenesisProblem::Unreadable`] for an unknown kind of grant, or [`GenesisProblem::Name`] for an invalid
+/// name.
 pub fn read_grant(text: &str) -> Result<Grant, Problem> {
     let expected = "a grant: \"everyone\", \"role:NAME\", \"organisation:NAME\" or \"member:NAME\"";
     if text == "everyone" {
@@ -115,7 +117,7 @@ pub fn read_grant(text: &str) -> Result<Grant, Problem> {
     Ok(make(name.to_owned()))
 }
 
-/// The role of a node as files write it.
+/// Formats a node role as `voter` or `learner`.
 #[must_use]
 pub const fn write_node_role(role: NodeRole) -> &'static str {
     match role {
@@ -124,16 +126,16 @@ pub const fn write_node_role(role: NodeRole) -> &'static str {
     }
 }
 
-/// Reads the role of a node.
+/// Parses `voter` or `learner`.
 pub(crate) fn read_node_role(text: &str) -> Result<NodeRole, Problem> {
     match text {
         "voter" => Ok(NodeRole::Voter),
         "learner" => Ok(NodeRole::Learner),
-        _ => Err(unreadable(text, "a role of a node: \"voter\" or \"learner\"")),
+        _ => Err(unreadable(text, "a node role: \"voter\" or \"learner\"")),
     }
 }
 
-/// Reads a public key; whether it may be enrolled is for `rules`.
+/// Parses a public key from hex. Validation later checks that it is a usable curve point.
 pub(crate) fn read_key(text: &str) -> Result<PublicKey, Problem> {
     text.parse().map_err(|_| {
         unreadable(
@@ -180,11 +182,13 @@ fn read_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     Some(bytes)
 }
 
-/// Whether a text can name a network, organisation, member, node or role: the letters of namespaces, so that names
-/// look different wherever they are different, and serve as file names and labels.
+/// Checks the name of a network, organisation, member, node or role.
+///
+/// Names use the same characters as namespaces, so different names look different and can be used in file names and
+/// labels.
 ///
 /// # Errors
-/// [`Problem::Name`].
+/// Returns [`GenesisProblem::Name`] unless the name has 1 to 64 characters from `a-z`, `0-9`, `-`, `_` and `.`.
 pub fn check_name(name: &str) -> Result<(), Problem> {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
     if name.is_empty() || name.len() > MAX_NAME_BYTES || !name.bytes().all(allowed) {
@@ -193,11 +197,12 @@ pub fn check_name(name: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Whether a text is `host:port` with a host that others can connect to: a domain name, an IPv4 address or an IPv6
-/// address in brackets.
+/// Checks that `address` is `host:port`. The host must be a domain name, an IPv4 address or an IPv6 address in
+/// brackets.
 ///
 /// # Errors
-/// [`Problem::Unreadable`] or [`Problem::Unreachable`].
+/// Returns [`GenesisProblem::Unreadable`] for bad syntax, or [`GenesisProblem::Unreachable`] for a wildcard address
+/// such as `0.0.0.0`.
 pub fn check_address(address: &str) -> Result<(), Problem> {
     let expected =
         "an address: host and port, like \"ledger.example.org:7400\", \"10.0.0.1:7400\" or \"[2001:db8::1]:7400\"";
@@ -226,8 +231,8 @@ pub fn check_address(address: &str) -> Result<(), Problem> {
     }
 }
 
-/// Letters, digits and inner hyphens in labels of 1 to 63, at most 253 in all (RFC 1123, section 2.1). Underscores
-/// pass too: names of containers have them.
+/// Returns whether `host` is a lower-case host name of at most 253 characters, with labels of 1 to 63 letters, digits
+/// and inner hyphens (RFC 1123, section 2.1). Underscores are also allowed because container names use them.
 fn is_domain(host: &str) -> bool {
     let label = |label: &str| {
         (1..=63).contains(&label.len())

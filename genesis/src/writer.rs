@@ -1,7 +1,7 @@
-//! Keeps how files of the ceremony are written: readable TOML, a comment for whoever opens it, one table after another.
+//! The TOML writer for genesis, organisation and node files.
 //!
-//! Invariant: the readers take every file that is written here as the same value. Why not a serialiser: comments, and
-//! an order that follows the reader's questions.
+//! Every file written here parses back to the same value. A serde serialiser is not used because the files need
+//! comments and an order that suits a human reviewer.
 
 use std::fmt::{Display, Write};
 
@@ -20,16 +20,16 @@ const GENESIS: &str = "\
 ";
 
 const ORGANISATION: &str = "\
-# What one organisation brings to a Quipu ledger network: its administrator's key, its members, its nodes.
-# Public: it holds no secrets. Hand it to whoever assembles the genesis (`quipu genesis new`).
+# One organisation's contribution to a Quipu genesis: its administrator's public key, its members and its nodes.
+# This file contains no secrets. Send it to the party that assembles the genesis (`quipu genesis new`).
 ";
 
 const NODE: &str = "\
-# The public half of a Quipu node, written by `quipu-node init`. It holds no secrets.
-# Hand it to your organisation's administrator. The incarnation stands for the node's data directory.
+# The public details of a Quipu node, written by `quipu-node init`. This file contains no secrets.
+# Send it to your organisation's administrator. The incarnation is the random id of the node's data directory.
 ";
 
-/// Text of a file in the making. Writing into a `String` does not fail.
+/// Builds the text of a TOML file. Write errors are ignored because writing to a `String` cannot fail.
 struct Writer(String);
 
 impl Writer {
@@ -116,7 +116,7 @@ impl Writer {
     }
 }
 
-/// A genesis file.
+/// Formats a genesis file. A golden test pins the output, including its comments.
 pub(crate) fn genesis(document: &GenesisDocument) -> String {
     let mut writer = Writer::new(GENESIS, document.format);
     writer.text("name", &document.name);
@@ -155,7 +155,7 @@ pub(crate) fn genesis(document: &GenesisDocument) -> String {
     writer.0
 }
 
-/// An organisation file.
+/// Formats an organisation file.
 pub(crate) fn organisation(file: &OrganisationFile) -> String {
     let mut writer = Writer::new(ORGANISATION, PARTY_FORMAT);
     writer.text("name", &file.name);
@@ -171,7 +171,7 @@ pub(crate) fn organisation(file: &OrganisationFile) -> String {
     writer.0
 }
 
-/// A node file.
+/// Formats a node file.
 pub(crate) fn node(file: &NodeFile) -> String {
     let mut writer = Writer::new(NODE, PARTY_FORMAT);
     writer.node_identity(file);

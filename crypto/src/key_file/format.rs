@@ -1,4 +1,4 @@
-//! Finds the key in the bytes of a file.
+//! Detection and parsing of key file formats.
 //!
 //! PEM is read as leniently as OpenSSL reads it (see also the "lax" grammar in RFC 7468, section 3): text and other
 //! blocks around the key, a byte order mark, any line ending and any line width are accepted.
@@ -11,10 +11,10 @@ use crate::key::PublicKey;
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// How the first line of an SSH public key begins.
+/// Prefixes that identify the first line of an SSH public key.
 const SSH_PUBLIC_PREFIXES: [&[u8]; 5] = [b"ssh-", b"ecdsa-sha2-", b"sk-ssh-", b"sk-ecdsa-", b"---- BEGIN SSH2 "];
 
-/// What a file contains.
+/// The kind of key found in a file.
 pub(super) enum Content {
     /// A PKCS#8 private key in DER.
     Private { der: Zeroizing<Vec<u8>>, encrypted: bool },

@@ -1,17 +1,17 @@
-//! Keeps the right edge of a growing tree: enough to append leaves and to know the root, in 64 hashes at most.
+//! The right edge of an append-only Merkle tree: at most 64 hashes, enough to append leaves and compute the root.
 //!
-//! Invariant: one peak for each bit that is set in the count, the largest subtree first; `root()` equals
-//! [`super::root`] over all leaves that were pushed.
+//! A peak is the root of a maximal complete subtree. There is one peak for each set bit of the leaf count, largest
+//! subtree first. `root()` equals [`super::root`] over all leaves pushed so far.
 
 use serde::{Deserialize, Serialize};
 
 use super::{capped_path, empty, node};
 use crate::hash::Hash;
 
-/// An append-only Merkle tree of which only the roots of its complete subtrees are remembered.
+/// An append-only Merkle tree that stores only its peaks, the roots of its maximal complete subtrees.
 ///
-/// A push costs two hashes on average, a root one for each peak. Serialised: the count, then the peaks; decoding
-/// refuses a list that does not fit its count.
+/// A push costs at most two hashes on average, and computing the root costs about one per peak. It is serialised as the
+/// leaf count followed by the peaks. Deserialisation fails if the number of peaks does not match the count.
 #[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "Parts")]
 pub struct Frontier {
@@ -26,13 +26,13 @@ struct Parts {
     peaks: Vec<Hash>,
 }
 
-/// A frontier whose peaks do not fit its count.
+/// The error returned when a frontier's number of peaks does not match its leaf count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a frontier of {count} leaves has not {peaks} peaks")]
+#[error("a Merkle frontier of {count} leaves cannot have {peaks} peaks")]
 pub struct InvalidFrontier {
-    /// Leaves that it claims.
+    /// The declared number of leaves.
     pub count: u64,
-    /// Peaks that it carries.
+    /// The number of peaks supplied.
     pub peaks: usize,
 }
 
@@ -53,29 +53,29 @@ impl TryFrom<Parts> for Frontier {
 }
 
 impl Frontier {
-    /// The empty tree.
+    /// Creates an empty tree.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The right edge of a tree of `count` leaves whose complete subtrees have these roots, the largest first.
+    /// Restores the frontier of a tree with `count` leaves from its peaks, largest subtree first.
     ///
     /// # Errors
-    /// Where there are more or fewer than the count has bits set.
+    /// Fails if the number of peaks differs from the number of set bits in `count`.
     pub fn from_peaks(count: u64, peaks: Vec<Hash>) -> Result<Self, InvalidFrontier> {
         Parts { count, peaks }.try_into()
     }
 
-    /// The roots of its complete subtrees, the largest first.
+    /// Returns the roots of the maximal complete subtrees, largest first.
     #[must_use]
     pub fn peaks(&self) -> &[Hash] {
         &self.peaks
     }
 
-    /// Appends a leaf, a hash already (of [`super::leaf`]).
+    /// Appends a leaf, which must already be hashed with [`super::leaf`].
     ///
-    /// A tree of 2^64 - 1 leaves is full and stays as it is; no chain lives long enough to see it.
+    /// Does nothing if the tree already has 2^64 - 1 leaves, which no chain reaches in practice.
     pub fn push(&mut self, leaf: Hash) {
         let Some(count) = self.count.checked_add(1) else { return };
         let mut subtree = leaf;
@@ -88,7 +88,7 @@ impl Frontier {
         self.count = count;
     }
 
-    /// The root over all leaves so far.
+    /// Returns the Merkle root of all leaves pushed so far.
     #[must_use]
     pub fn root(&self) -> Hash {
         self.peaks

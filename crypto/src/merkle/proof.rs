@@ -1,7 +1,7 @@
-//! Keeps proofs about Merkle trees: that a leaf stands in a tree, and that a tree grew out of another.
+//! Merkle inclusion proofs (a leaf is in a tree) and consistency proofs (one tree is a prefix of another).
 //!
-//! Invariants: making a proof and verifying it never panics, whatever the numbers say; a proof verifies only with
-//! exactly the hashes that its numbers require. Sources: RFC 6962, section 2.1; RFC 9162, sections 2.1.3 and 2.1.4.
+//! Building or verifying a proof never panics, whatever its index and counts are. A proof verifies only if its path has
+//! exactly the length that those numbers require. See RFC 6962, section 2.1, and RFC 9162, sections 2.1.3 and 2.1.4.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,9 +11,9 @@ use crate::hash::Hash;
 /// Proof that a leaf is the one at `index` in a tree of `count` leaves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InclusionProof {
-    /// Position of the leaf, from 0.
+    /// The zero-based position of the leaf.
     pub index: u64,
-    /// Leaves in the tree. Believe it only where the root is bound to it ([`super::bind`]).
+    /// The number of leaves in the tree. Trust it only if the root is bound to it with [`super::bind`].
     pub count: u64,
     /// Roots of the sibling subtrees, the lowest first. At most [`super::MAX_PATH`].
     #[serde(deserialize_with = "capped_path")]
@@ -21,9 +21,10 @@ pub struct InclusionProof {
 }
 
 impl InclusionProof {
-    /// The root that the tree has if `leaf` stands at `index`; `None` if index, count and path do not fit together.
+    /// Computes the root implied by `leaf` being at `index`. Returns `None` if the index, count and path length are
+    /// inconsistent.
     ///
-    /// For a header's root, bind the answer to the proof's own count and compare: `bind(context, count, root)`.
+    /// To check against a root in a block header, compare that root with `bind(context, self.count, root)`.
     #[must_use]
     pub fn root(&self, leaf: Hash) -> Option<Hash> {
         // RFC 9162, section 2.1.3.2: `position` and `last` are its fn and sn.
@@ -48,19 +49,19 @@ impl InclusionProof {
         (last == 0).then_some(subtree)
     }
 
-    /// Whether the proof shows that `leaf` stands at `index` under `root`.
+    /// Returns whether the proof shows that `leaf` is at `index` in the tree with this `root`.
     #[must_use]
     pub fn verify(&self, leaf: Hash, root: Hash) -> bool {
         self.root(leaf) == Some(root)
     }
 }
 
-/// Proof that the tree of `new_count` leaves begins with exactly the leaves of the tree of `old_count`.
+/// Proof that the tree of `old_count` leaves is a prefix of the tree of `new_count` leaves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsistencyProof {
-    /// Leaves in the older tree.
+    /// The number of leaves in the older tree.
     pub old_count: u64,
-    /// Leaves in the newer tree.
+    /// The number of leaves in the newer tree.
     pub new_count: u64,
     /// Roots of subtrees of the newer tree, the lowest first. At most [`super::MAX_PATH`].
     #[serde(deserialize_with = "capped_path")]
@@ -68,10 +69,11 @@ pub struct ConsistencyProof {
 }
 
 impl ConsistencyProof {
-    /// Whether the proof shows that the tree under `new_root` grew out of the one under `old_root`.
+    /// Returns whether the proof shows that the tree with `old_root` is a prefix of the tree with `new_root`.
     ///
-    /// Every tree grows out of the empty one and out of itself; both are shown by an empty path. Roots are bare ones:
-    /// who holds bound roots ([`super::bind`]) gets the bare ones beside the proof and checks that they bind to these.
+    /// The path must be empty if the older tree is empty or the trees have the same size. Both arguments are plain
+    /// Merkle roots. A caller that has roots bound to their counts must obtain the plain roots with the proof and check
+    /// them with [`super::bind`].
     #[must_use]
     pub fn verify(&self, old_root: Hash, new_root: Hash) -> bool {
         if self.old_count == self.new_count {
@@ -83,7 +85,7 @@ impl ConsistencyProof {
         self.roots(old_root) == Some((old_root, new_root))
     }
 
-    /// The two roots that the path leads to, for `0 < old_count < new_count`.
+    /// Computes the old and new roots from the path. Requires `0 < old_count < new_count`.
     fn roots(&self, old_root: Hash) -> Option<(Hash, Hash)> {
         // RFC 9162, section 2.1.4.2: `position` and `last` are its fn and sn, `old` and `new` its fr and sr.
         let (mut position, mut last) = (self.old_count.checked_sub(1)?, self.new_count.checked_sub(1)?);
@@ -92,7 +94,8 @@ impl ConsistencyProof {
         }
         (position, last) = shift(position, last, position.trailing_ones());
         let mut path = self.path.iter();
-        // A complete older tree is itself a subtree of the newer one; its root is known and not sent.
+        // If the older tree's size is a power of two, it is a subtree of the newer tree. The verifier knows its root,
+        // so the path omits it.
         let start = if self.old_count.is_power_of_two() {
             old_root
         } else {
@@ -116,19 +119,19 @@ impl ConsistencyProof {
     }
 }
 
-/// Whether the subtree at `position` of a level, whose last one is `last`, has its sibling on the left, be it here or
-/// after it was promoted without a sibling through one or more levels.
+/// Returns whether the node at `position` is a right child, given the `last` position on its level. A last node without
+/// a sibling counts as one, because it is promoted until it has a left sibling.
 const fn is_right(position: u64, last: u64) -> bool {
     position & 1 == 1 || position == last
 }
 
-/// Climbs the levels through which a last subtree without sibling was promoted. A `position` of 0 is never given: it
-/// would be alone on its level, which is the root's.
+/// Skips the levels through which a last node without a sibling is promoted. `position` is never 0 here, because that
+/// node would be the root.
 const fn skip_promoted(position: u64, last: u64) -> (u64, u64) {
     shift(position, last, position.trailing_zeros())
 }
 
-/// Climbs `levels` levels.
+/// Moves both positions up the tree by `levels` levels.
 const fn shift(position: u64, last: u64, levels: u32) -> (u64, u64) {
     match (position.checked_shr(levels), last.checked_shr(levels)) {
         (Some(position), Some(last)) => (position, last),
@@ -136,7 +139,8 @@ const fn shift(position: u64, last: u64, levels: u32) -> (u64, u64) {
     }
 }
 
-/// The proof for the leaf at `index` among `leaves`; `None` if there is no such leaf. Hashes all leaves once.
+/// Builds the inclusion proof for the leaf at `index`, or returns `None` if `index` is out of range. The cost is linear
+/// in the number of leaves.
 #[must_use]
 pub fn prove_inclusion(leaves: &[Hash], index: u64) -> Option<InclusionProof> {
     let position = usize::try_from(index)
@@ -166,7 +170,8 @@ fn climb(leaves: &[Hash], index: usize, path: &mut Vec<Hash>) {
     }
 }
 
-/// The proof that the tree over `leaves` grew out of the one over their first `old_count`; `None` if there are fewer.
+/// Builds the proof that the first `old_count` leaves are a prefix of `leaves`. Returns `None` if there are fewer than
+/// `old_count` leaves.
 #[must_use]
 pub fn prove_consistency(leaves: &[Hash], old_count: u64) -> Option<ConsistencyProof> {
     let old = usize::try_from(old_count).ok().filter(|old| *old <= leaves.len())?;
@@ -181,7 +186,8 @@ pub fn prove_consistency(leaves: &[Hash], old_count: u64) -> Option<ConsistencyP
     })
 }
 
-/// SUBPROOF(m, D[n], b) of RFC 6962, section 2.1.2; `known` is b: the older root is this very subtree.
+/// SUBPROOF(m, D[n], b) of RFC 6962, section 2.1.2. `known` is b: true while the older tree starts at this subtree's
+/// first leaf, so the verifier already has its root.
 fn compare(leaves: &[Hash], old: usize, known: bool, path: &mut Vec<Hash>) {
     if old >= leaves.len() {
         if !known {
@@ -202,7 +208,7 @@ fn compare(leaves: &[Hash], old: usize, known: bool, path: &mut Vec<Hash>) {
     }
 }
 
-/// Splits at the largest power of two below the number of leaves, which is two at least.
+/// Splits at the largest power of two below the number of leaves. Requires at least two leaves.
 fn split(leaves: &[Hash]) -> (&[Hash], &[Hash]) {
     leaves.split_at(leaves.len().next_power_of_two() / 2)
 }

@@ -1,20 +1,20 @@
-//! Keeps a whole tree in memory whose leaves change: its root costs a hash for each ancestor of a changed leaf.
+//! An in-memory Merkle tree with mutable leaves. An update costs one hash per ancestor of a changed leaf.
 //!
-//! Invariant: `root()` equals [`super::root`] over the leaves as they are now.
+//! `root()` always equals [`super::root`] over the current leaves.
 
 use super::{InclusionProof, empty, node};
 use crate::hash::Hash;
 
-/// A Merkle tree with all its inner nodes.
+/// A Merkle tree that stores all its inner nodes, so leaves can be updated and proved cheaply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tree {
-    /// The leaves, then each level above them, up to the one that has a single node. Where a level has an odd number
-    /// of nodes, the last one stands on the level above as it is: that makes the shape of RFC 6962.
+    /// All levels, from the leaves up to the root. If a level has an odd number of nodes, its last node is promoted
+    /// unchanged to the next level, which gives the shape of RFC 6962.
     levels: Vec<Vec<Hash>>,
 }
 
 impl Tree {
-    /// The tree over these leaves.
+    /// Builds the tree over `leaves`, which must already be hashed.
     #[must_use]
     pub fn new(leaves: Vec<Hash>) -> Self {
         let mut tree = Self { levels: vec![leaves] };
@@ -31,14 +31,14 @@ impl Tree {
         self.levels.first().map_or(0, Vec::len)
     }
 
-    /// Whether it has no leaf.
+    /// Returns whether the tree has no leaves.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Changes leaves, given by index in ascending order. An index one above the last appends; one beyond that is not
-    /// taken.
+    /// Updates leaves and recomputes their ancestors. Indices must be in ascending order. An index equal to the current
+    /// length appends a leaf; a larger index is ignored.
     pub fn set(&mut self, leaves: impl IntoIterator<Item = (usize, Hash)>) {
         let mut changed = Vec::new();
         let level = at(&mut self.levels, 0);
@@ -63,7 +63,7 @@ impl Tree {
         }
     }
 
-    /// What stands at `index` on the level above `height`.
+    /// Computes the node at `index` on level `height + 1` from its children.
     fn above(&self, height: usize, index: usize) -> Hash {
         let level = self.levels.get(height).map_or(&[] as &[Hash], Vec::as_slice);
         let from = index.saturating_mul(2);
@@ -78,7 +78,7 @@ impl Tree {
         top.copied().unwrap_or_else(empty)
     }
 
-    /// Shows that the leaf at `index` is there; `None` where there is none.
+    /// Builds the inclusion proof for the leaf at `index`, or returns `None` if `index` is out of range.
     #[must_use]
     pub fn prove(&self, index: usize) -> Option<InclusionProof> {
         let count = self.len();
@@ -88,7 +88,7 @@ impl Tree {
         let mut path = Vec::new();
         let mut at = index;
         for level in &self.levels {
-            // The one without a sibling stands on the level above as well.
+            // A node without a sibling is promoted unchanged and adds nothing to the path.
             path.extend(level.get(at ^ 1).copied());
             at = at.div_euclid(2);
         }
@@ -100,7 +100,7 @@ impl Tree {
     }
 }
 
-/// The node above one or two others.
+/// Returns the parent of two nodes. A single node is promoted unchanged.
 fn parent(children: &[Hash]) -> Hash {
     match children {
         [left, right, ..] => node(left, right),
@@ -115,10 +115,10 @@ fn at(levels: &mut Vec<Vec<Hash>>, height: usize) -> &mut Vec<Hash> {
     }
     levels
         .get_mut(height)
-        .unwrap_or_else(|| unreachable!("it was just made"))
+        .unwrap_or_else(|| unreachable!("the levels were just resized to include this height"))
 }
 
-/// Whether `level` has a place for it.
+/// Replaces or appends the node at `index`. Returns false, changing nothing, if `index` is greater than the length.
 fn put(level: &mut Vec<Hash>, index: usize, hash: Hash) -> bool {
     if index == level.len() {
         level.push(hash);
