@@ -138,7 +138,7 @@ fn a_file_that_others_can_touch_is_refused_with_the_command_that_helps() {
             "{error}"
         );
         let advice = format!(
-            "{}: others than its owner have access to it (mode {open:04o}); run: chmod 600 {}",
+            "{}: key file permissions are too open (mode {open:04o}); run: chmod 600 {}",
             path.display(),
             path.display()
         );

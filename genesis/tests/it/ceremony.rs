@@ -60,7 +60,7 @@ fn a_missing_signature_names_the_organisation() {
     assert_eq!(
         messages(&document),
         ["[[organisation]] 2 \"borealis\": has not signed yet; \
-          its administrator checks the file and runs `quipu genesis sign`"]
+          its administrator must review the file and run `quipu genesis sign`"]
     );
 }
 
@@ -72,8 +72,8 @@ fn an_edit_makes_every_signature_stale() {
     let now = document.validate().unwrap().network_id();
     let expected = |number, name| {
         format!(
-            "[[approval]] {number} \"{name}\", signature: signed network {before}, but the file now says {now}: \
-             it was edited afterwards; have it signed again"
+            "[[approval]] {number} \"{name}\", signature: is for network {before}, but the file was edited afterwards and now defines {now}; \
+             it must be signed again"
         )
     };
     assert_eq!(
@@ -93,8 +93,8 @@ fn a_signature_of_another_key_is_wrong() {
     assert_eq!(
         messages(&document),
         [
-            "[[approval]] 3 \"cusco\", signature: was not made by the key of this organisation, or is damaged; \
-          have it signed again with the right key"
+            "[[approval]] 3 \"cusco\", signature: does not verify under this organisation's key; \
+          its administrator must sign again"
         ]
     );
 }
@@ -122,10 +122,10 @@ fn approvals_of_strangers_and_second_ones_are_found() {
     assert_eq!(
         messages(&document),
         [
-            "[[approval]] 4 \"dakar\", organisation: names the organisation \"dakar\", \
+            "[[approval]] 4 \"dakar\", organisation: refers to the organisation \"dakar\", \
              but there is no [[organisation]] of that name; correct it or add one",
-            "[[approval]] 5 \"borealis\", organisation: is the same as that of \
-             [[approval]] 2 \"borealis\", organisation; give each its own",
+            "[[approval]] 5 \"borealis\", organisation: duplicates \
+             [[approval]] 2 \"borealis\", organisation; the values must be unique",
         ]
     );
 }
@@ -153,7 +153,7 @@ fn only_the_right_key_signs_and_only_what_is_sound() {
     let unknown = sign(&mut document, "dakar", &secret(1)).unwrap_err();
     assert_eq!(
         unknown.to_string(),
-        "not signed: the genesis has no organisation \"dakar\"; it has: acme, borealis, cusco"
+        "cannot sign: the genesis has no organisation \"dakar\"; its organisations are: acme, borealis, cusco"
     );
     assert_eq!(document, before);
     document.membership.nodes.clear();
@@ -225,7 +225,7 @@ fn files_are_never_written_over() {
     let path = folder.path().join("genesis.toml");
     std::fs::write(&path, "mine").unwrap();
     let error = unsigned().write(&path).unwrap_err().to_string();
-    assert!(error.contains("exists already"), "{error}");
+    assert!(error.contains("already exists"), "{error}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "mine");
     assert_eq!(
         std::fs::read_dir(folder.path()).unwrap().count(),

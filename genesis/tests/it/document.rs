@@ -52,11 +52,11 @@ fn an_empty_file_says_everything_that_is_missing() {
         "",
         r#"
 top of the file, format: is missing; add it: format = 2
-top of the file, name: is missing; add it: name = "...", what the network is called
+top of the file, name: is missing; add it: name = "...", the name of the network
 top of the file, time: is missing; add it: time = "2026-11-23T12:00:00Z"
 top of the file, parameters: is missing; add it: [parameters] with max_lifetime, certificates, approvals, state_proofs
-top of the file, organisation: there is none; a network needs at least one [[organisation]]
-top of the file, node: none has the role "voter"; a network needs at least one node that votes
+top of the file, organisation: none is defined; a network needs at least one [[organisation]]
+top of the file, node: no node has the role "voter"; a network needs at least one voter
 "#,
     );
 }
@@ -73,7 +73,7 @@ fn mistakes_of_every_kind_are_told_together() {
 fn what_is_not_toml_names_line_and_column() {
     check(
         "format = 1\nname = \"andes\ntime = 1",
-        "top of the file: line 2, column 14: this is not TOML: invalid basic string, expected `\"`",
+        "top of the file: line 2, column 14: invalid TOML: invalid basic string, expected `\"`",
     );
     let twice = edited("name = \"andes\"", "name = \"andes\"\nname = \"andes\"");
     assert!(
@@ -95,9 +95,9 @@ fn a_file_of_a_later_format_is_refused_for_that_alone() {
 
 #[test]
 fn tables_of_the_wrong_shape_are_found() {
-    let unknown = "there is no such field here; correct its spelling or remove it \
+    let unknown = "unknown field; correct its spelling or remove it \
                    (known: format, name, time, parameters, organisation, member, namespace, node, approval)";
-    let none = "there is none; a network needs at least one [[organisation]]";
+    let none = "none is defined; a network needs at least one [[organisation]]";
     check(
         &edited("[parameters]", "node_count = 4\n[parameters]").replacen("[[organisation]]", "[[organisations]]", 3),
         &format!(
@@ -108,8 +108,8 @@ fn tables_of_the_wrong_shape_are_found() {
     );
     check(
         &edited("roles = []", "roles = \"writer\"").replacen("name = \"andes\"", "name = [\"andes\"]", 1),
-        "top of the file, name: is a list, but must be a text in quotes\n\
-         [[member]] 3 \"reader\", roles: is a text, but must be a list of texts, like [\"a\", \"b\"]",
+        "top of the file, name: is a list, but must be a quoted string\n\
+         [[member]] 3 \"reader\", roles: is a string, but must be a list of strings, like [\"a\", \"b\"]",
     );
 }
 
@@ -142,7 +142,7 @@ fn a_node_file_is_checked_where_it_is_read() {
     assert_eq!(
         NodeFile::parse(&text).unwrap_err().to_string(),
         "top of the file, format: is missing; add it: format = 1\n\
-         top of the file, formta: there is no such field here; correct its spelling or remove it \
+         top of the file, formta: unknown field; correct its spelling or remove it \
          (known: format, name, key, incarnation, address)\n\
          top of the file, address: \"alpha.example.org\" is not an address: host and port, \
          like \"ledger.example.org:7400\", \"10.0.0.1:7400\" or \"[2001:db8::1]:7400\""
@@ -157,7 +157,7 @@ fn an_organisation_file_is_checked_where_it_is_read() {
     let file = OrganisationFile::new("acme", house::public(1)).with_member("clerk", house::public(1), &["a", "A"]);
     assert_eq!(
         OrganisationFile::parse(&file.to_toml()).unwrap_err().to_string(),
-        "[[member]] 1 \"clerk\", key: is the same as that of top of the file, key; give each its own\n\
+        "[[member]] 1 \"clerk\", key: duplicates top of the file, key; the values must be unique\n\
          [[member]] 1 \"clerk\", roles: \"A\" is not a name; a name has 1 to 64 of the letters a-z, 0-9, '-', '_', '.'"
     );
 }

@@ -38,8 +38,8 @@ fn names_have_few_letters_and_a_length() {
 fn names_are_unique_in_their_table() {
     let rule = |table: &str, name: &str, first, second| {
         format!(
-            "[[{table}]] {second} \"{name}\", name: is the same as that of [[{table}]] {first} \"{name}\", name; \
-             give each its own"
+            "[[{table}]] {second} \"{name}\", name: duplicates [[{table}]] {first} \"{name}\", name; \
+             the values must be unique"
         )
     };
     check(
@@ -50,7 +50,7 @@ fn names_are_unique_in_their_table() {
         |document| document.membership.members[2].name = "clerk".to_owned(),
         &[
             &rule("member", "clerk", 1, 3),
-            "[[namespace]] 1 \"prices\", writers: names the member \"reader\", \
+            "[[namespace]] 1 \"prices\", writers: refers to the member \"reader\", \
              but there is no [[member]] of that name; \
          correct it or add one",
         ],
@@ -68,8 +68,8 @@ fn names_are_unique_in_their_table() {
         },
         &[
             &rule("organisation", "acme", 1, 4),
-            "[[organisation]] 4 \"acme\", key: is the same as that of [[organisation]] 1 \"acme\", key; \
-             give each its own",
+            "[[organisation]] 4 \"acme\", key: duplicates [[organisation]] 1 \"acme\", key; \
+             the values must be unique",
         ],
     );
 }
@@ -83,10 +83,10 @@ fn a_key_has_one_use() {
             document.membership.nodes[1].key = public(22);
         },
         &[
-            "[[member]] 1 \"clerk\", key: is the same as that of [[organisation]] 2 \"borealis\", key; \
-             give each its own",
-            "[[node]] 1 \"alpha\", key: is the same as that of [[member]] 2 \"importer\", key; give each its own",
-            "[[node]] 3 \"beta\", key: is the same as that of [[node]] 2 \"delta\", key; give each its own",
+            "[[member]] 1 \"clerk\", key: duplicates [[organisation]] 2 \"borealis\", key; \
+             the values must be unique",
+            "[[node]] 1 \"alpha\", key: duplicates [[member]] 2 \"importer\", key; the values must be unique",
+            "[[node]] 3 \"beta\", key: duplicates [[node]] 2 \"delta\", key; the values must be unique",
         ],
     );
 }
@@ -102,8 +102,8 @@ fn slots_incarnations_and_addresses_are_unique() {
         &["slot", "incarnation", "address"]
             .map(|field| {
                 format!(
-                    "[[node]] 2 \"delta\", {field}: is the same as that of [[node]] 1 \"alpha\", {field}; \
-                 give each its own"
+                    "[[node]] 2 \"delta\", {field}: duplicates [[node]] 1 \"alpha\", {field}; \
+                 the values must be unique"
                 )
             })
             .each_ref()
@@ -118,15 +118,15 @@ fn keys_that_anyone_could_sign_for_are_refused() {
     check(
         |document| document.membership.organisations[0].key = PublicKey::from_bytes(point),
         &[
-            "[[organisation]] 1 \"acme\", key: this public key is of small order, so anyone could sign for it; \
-           have its owner make a new key",
+            "[[organisation]] 1 \"acme\", key: this public key is of small order, so anyone can forge its signatures; \
+           ask its owner to generate a new key",
         ],
     );
     check(
         |document| document.membership.members[0].key = PublicKey::from_bytes([0xff; 32]),
         &[
             "[[member]] 1 \"clerk\", key: these 32 bytes are not an Ed25519 public key; \
-             copy the key again from where it was made",
+             check that the key was copied correctly",
         ],
     );
 }
@@ -139,9 +139,9 @@ fn references_resolve() {
             document.membership.nodes[3].organisation = "acme ".to_owned();
         },
         &[
-            "[[member]] 2 \"importer\", organisation: names the organisation \"dakar\", \
+            "[[member]] 2 \"importer\", organisation: refers to the organisation \"dakar\", \
              but there is no [[organisation]] of that name; correct it or add one",
-            "[[node]] 4 \"gamma\", organisation: names the organisation \"acme \", \
+            "[[node]] 4 \"gamma\", organisation: refers to the organisation \"acme \", \
              but there is no [[organisation]] of that name; correct it or add one",
         ],
     );
@@ -151,15 +151,15 @@ fn references_resolve() {
 fn lists_name_nothing_twice_and_are_not_too_long() {
     check(
         |document| document.membership.members[0].roles.push("writer".to_owned()),
-        &["[[member]] 1 \"clerk\", roles: names \"writer\" twice; remove one"],
+        &["[[member]] 1 \"clerk\", roles: lists \"writer\" twice; remove one"],
     );
     check(
         |document| document.membership.namespaces[2] = namespace("board", &["role:writer", "everyone", "role:writer"]),
-        &["[[namespace]] 3 \"board\", writers: names \"role:writer\" twice; remove one"],
+        &["[[namespace]] 3 \"board\", writers: lists \"role:writer\" twice; remove one"],
     );
     check(
         |document| document.membership.members[2].roles = (0..65).map(|number| format!("r{number}")).collect(),
-        &["[[member]] 3 \"reader\", roles: there are 65, but at most 64 are allowed"],
+        &["[[member]] 3 \"reader\", roles: has 65 entries, but at most 64 are allowed"],
     );
     check(
         |document| {
@@ -174,7 +174,7 @@ fn lists_name_nothing_twice_and_are_not_too_long() {
                 nodes.push(node);
             }
         },
-        &["top of the file, node: there are 65, but at most 64 are allowed"],
+        &["top of the file, node: has 65 entries, but at most 64 are allowed"],
     );
 }
 
@@ -204,7 +204,7 @@ fn someone_must_order() {
                 .iter_mut()
                 .for_each(|node| node.role = NodeRole::Learner);
         },
-        &["top of the file, node: none has the role \"voter\"; a network needs at least one node that votes"],
+        &["top of the file, node: no node has the role \"voter\"; a network needs at least one voter"],
     );
 }
 

@@ -94,7 +94,7 @@ fn keys_are_made_for_their_owner_alone() {
         std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(dir.path().join("a.key")).unwrap().permissions());
     assert_eq!(mode & 0o777, 0o600);
     let again = quipu_json(dir.path(), &["key", "generate", "a.key"]).expect(1);
-    assert!(again.error().1.contains("exists already"));
+    assert!(again.error().1.contains("already exists"));
     let plain = quipu(dir.path(), &["key", "show", "a.key"]).expect(0);
     assert_eq!(plain.out.trim(), text(&made["public"]));
 }
@@ -109,7 +109,7 @@ fn an_encrypted_key_needs_its_passphrase() {
         with("sesame", &["key", "show", "a.key"])
             .expect(1)
             .err
-            .contains("does not open it")
+            .contains("wrong passphrase")
     );
     assert!(
         quipu(dir.path(), &["key", "show", "a.key"])
